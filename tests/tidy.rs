@@ -222,19 +222,11 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
 
 /// The dependency cycles ("circles") that are allowed among the files of one folder. Each entry is (folder,
 /// files, the one idea that these files implement together). The list may only become shorter.
-const CIRCLES: &[(&str, &[&str], &str)] = &[
-    (
-        "src/meta/state",
-        &["core", "memory", "writer"],
-        "the state in memory, and the thread that writes it to disk",
-    ),
-    (
-        "src/mount/fuse",
-        &["answer", "dir_page", "encode"],
-        "a page of a directory is encoded while it is filled",
-    ),
-    ("src/base/namespace", &["dentry", "txn"], "a run finds names among its own changes"),
-];
+const CIRCLES: &[(&str, &[&str], &str)] = &[(
+    "src/mount/fuse",
+    &["answer", "dir_page", "encode"],
+    "a page of a directory is encoded while it is filled",
+)];
 
 fn rule_order(source: &Source) -> Vec<String> {
     let Some(folder) = source.folder() else { return Vec::new() };

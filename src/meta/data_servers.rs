@@ -20,8 +20,8 @@ use crate::namespace::{self, BackupStep, BlockUse, Op, View, ViewError};
 use crate::runtime::{self, Instant};
 use crate::types::sites::SiteStep;
 use crate::types::{
-    BlockId, BlockRef, ClusterId, ClusterMap, DataNode, FsError, Level, NodeId, NodeReport, NodeSpec,
-    NodeState, Tier, TierStep, Unreferenced,
+    BlockId, BlockRef, ClusterId, ClusterMap, DataNode, FsError, NodeId, NodeReport, NodeSpec, NodeState,
+    Tier, TierStep, Unreferenced,
 };
 use crate::wire::health::Finding;
 use crate::wire::message::{BLOCKS_MAX, BlockFate, Grace, Kept, MetaReply, TROUBLES_MAX};
@@ -150,7 +150,7 @@ impl DataServers {
         if !(unchanged && known.is_some_and(|k| k.state.takes_blocks())) {
             logs::info!(node = %spec.name, id = %spec.node, address = %spec.address, "data server registers");
             // If the directories of an unknown server name this cluster, the state is older than the server.
-            let rejoins = known.is_none() && cluster.is_some() && self.reader.level()? >= Level::SAFEGUARDS;
+            let rejoins = known.is_none() && cluster.is_some();
             let op = if rejoins { Op::Backup(BackupStep::Rejoin(spec)) } else { Op::RegisterData(spec) };
             if let Err(e) = self.proposer.submit(op).await? {
                 return Ok(MetaReply::Refused(e));
@@ -194,7 +194,7 @@ impl DataServers {
         Ok(MetaReply::Heartbeat { state, epoch: map.epoch, reclaimable })
     }
 
-    /// As [`Self::has_troubles`], with the list in JSON.
+    /// A data server reports problems that do not stop it, as a list in JSON.
     pub(super) fn has_findings(
         &self,
         leader: &Leader,
@@ -203,21 +203,12 @@ impl DataServers {
     ) -> Result<MetaReply, RpcError> {
         let troubles: Vec<Finding> = serde_json::from_str(json)
             .map_err(|error| RpcError::Refused { reason: format!("malformed findings: {error}") })?;
-        self.has_troubles(leader, node, troubles.into_iter())
-    }
 
-    /// A data server reports problems that do not stop it.
-    pub(super) fn has_troubles(
-        &self,
-        leader: &Leader,
-        node: NodeId,
-        troubles: impl ExactSizeIterator<Item = Finding>,
-    ) -> Result<MetaReply, RpcError> {
         if troubles.len() > TROUBLES_MAX {
             return Err(RpcError::Refused { reason: format!("more than {TROUBLES_MAX} troubles") });
         }
         if self.reader.map()?.data.contains_key(&node) {
-            leader.has_troubles(node, troubles.collect());
+            leader.has_troubles(node, troubles);
         }
         Ok(MetaReply::Done)
     }

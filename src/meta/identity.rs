@@ -9,7 +9,7 @@
 //! ```text
 //! DIR/pohmelfs-meta
 //!      0   8  magic "PMFSMETA"
-//!      8   4  version, 1; 2 once the format level is above the first     (little-endian)
+//!      8   4  version, 2; 1 in a stored file of the first format level     (little-endian)
 //!     12   4  1 if the cluster is known, else 0
 //!     16   8  node
 //!     24  16  cluster
@@ -18,10 +18,11 @@
 //! ```
 //!
 //! The format level is in this file because the file is read first. So a program that does not know the level
-//! stops before it touches anything.
+//! stops before it touches anything. The level is at least [`Level::SERVED`] before the log and the state get
+//! any new file, even while the cluster is below it: these files have the formats of that level.
 //!
-//! From [`Level::META_MIRRORS`] on, `DIR/pohmelfs-meta.mirror` stands in for a damaged or missing file. It is
-//! written first, so it never names a lower level.
+//! `DIR/pohmelfs-meta.mirror` stands in for a damaged or missing file. It is written first, so it never names
+//! a lower level.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,7 +33,9 @@ use crate::runtime::disk::Disk;
 use crate::types::{ClusterId, Level, LevelRange, NodeId};
 
 const FILE: &str = "pohmelfs-meta";
-const MIRROR: &str = "pohmelfs-meta.mirror";
+const DUPLICATE: &str = "pohmelfs-meta.mirror";
+/// The order in which the copies are written.
+const COPIES: [&str; 2] = [DUPLICATE, FILE];
 const TEMP: &str = "pohmelfs-meta.tmp";
 const MAGIC: [u8; 8] = *b"PMFSMETA";
 const VERSION: u32 = 1;
@@ -80,8 +83,8 @@ impl Identity {
         let path = dir.join(FILE);
         let is_whole = |copy: &io::Result<Vec<u8>>| copy.as_ref().is_ok_and(|bytes| decode(bytes).is_ok());
         let first = read(&*disk, &path);
-        let mirror = read(&*disk, &dir.join(MIRROR));
-        let better = if is_whole(&mirror) && !is_whole(&first) { mirror } else { first };
+        let duplicate = read(&*disk, &dir.join(DUPLICATE));
+        let better = if is_whole(&duplicate) && !is_whole(&first) { duplicate } else { first };
         let found = match better {
             Ok(bytes) => Some(bytes),
             Err(e) if e.kind() == io::ErrorKind::NotFound => None,
@@ -94,7 +97,7 @@ impl Identity {
                      the disk that belongs there"
                 ));
             }
-            let told = Told { node, cluster: None, level: Level::FIRST };
+            let told = Told { node, cluster: None, level: Level::SERVED };
             let new = Self { disk, dir: dir.to_owned(), told };
             new.write()?;
             return Ok(new);
@@ -118,6 +121,14 @@ impl Identity {
     /// The format level in the file.
     pub(super) fn level(&self) -> Level {
         self.told.level
+    }
+
+    /// Closes a directory of an older level to the programs that cannot read today's files.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub(super) fn raise_to_served(&mut self) -> Result<(), StoreError> {
+        if self.told.level < Level::SERVED { self.keep_level(Level::SERVED) } else { Ok(()) }
     }
 
     /// Stores the format level durably, after it was raised.
@@ -156,10 +167,10 @@ impl Identity {
         let bytes = encode(&self.told);
         let mut lost = Vec::new();
         let mut is_there = false;
-        for name in self.copies() {
+        for name in COPIES {
             let found = read(&*self.disk, &self.dir.join(name));
             is_there |= !found.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
-            lost.extend((found.ok().as_ref() != Some(&bytes)).then_some(*name));
+            lost.extend((found.ok().as_ref() != Some(&bytes)).then_some(name));
         }
         if !is_there {
             let reason = format!("{FILE} is gone; put it back, or mount the disk that belongs there");
@@ -172,12 +183,8 @@ impl Identity {
         Ok(())
     }
 
-    fn copies(&self) -> &'static [&'static str] {
-        if self.told.level >= Level::META_MIRRORS { &[MIRROR, FILE] } else { &[FILE] }
-    }
-
     fn write(&self) -> Result<(), StoreError> {
-        self.copies().iter().try_for_each(|name| self.write_copy(name))
+        COPIES.iter().try_for_each(|name| self.write_copy(name))
     }
 
     fn write_copy(&self, name: &str) -> Result<(), StoreError> {
@@ -206,16 +213,13 @@ fn foreign(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, StoreError> {
 
 fn encode(told: &Told) -> Vec<u8> {
     let Told { node, cluster, level } = *told;
-    let version = if level > Level::FIRST { VERSION_LEVEL } else { VERSION };
     let mut bytes = Vec::with_capacity(LEN_MAX);
     bytes.extend_from_slice(&MAGIC);
-    bytes.extend_from_slice(&version.to_le_bytes());
+    bytes.extend_from_slice(&VERSION_LEVEL.to_le_bytes());
     bytes.extend_from_slice(&u32::from(cluster.is_some()).to_le_bytes());
     bytes.extend_from_slice(&node.0.to_le_bytes());
     bytes.extend_from_slice(&cluster.unwrap_or_default().0.to_le_bytes());
-    if version == VERSION_LEVEL {
-        bytes.extend_from_slice(&u32::from(level.0).to_le_bytes());
-    }
+    bytes.extend_from_slice(&u32::from(level.0).to_le_bytes());
     bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
     bytes
 }
@@ -225,7 +229,7 @@ fn decode(bytes: &[u8]) -> Result<Told, String> {
                            the directory and let them fill it again";
     let (body, crc) = bytes.split_last_chunk::<CRC_LEN>().ok_or(DAMAGED)?;
     let whole = *crc == crc32c::crc32c(body).to_le_bytes() && body.starts_with(&MAGIC);
-    let field = |at: usize| body.get(at..at + 4).and_then(|b| b.try_into().ok()).map(u32::from_le_bytes);
+    let field = |at: usize| body.get(at..)?.first_chunk().copied().map(u32::from_le_bytes);
     // The magic and the version are at the same place in every future version.
     let version = if bytes.starts_with(&MAGIC) { field(8) } else { None };
     let level = match version {
@@ -238,7 +242,7 @@ fn decode(bytes: &[u8]) -> Result<Told, String> {
         Some(VERSION) if whole && body.len() == BODY_LEN => Level::FIRST,
         Some(VERSION_LEVEL) if whole && body.len() == BODY_LEN + LEVEL_LEN => {
             let level = field(BODY_LEN).and_then(|level| u16::try_from(level).ok());
-            level.map(Level).filter(|level| *level > Level::FIRST).ok_or(DAMAGED)?
+            level.map(Level).filter(|level| *level >= Level::FIRST).ok_or(DAMAGED)?
         }
         _ => return Err(DAMAGED.into()),
     };
@@ -312,7 +316,7 @@ mod tests {
         fs::create_dir(dir.path().join("lost+found")).unwrap();
         fs::write(dir.path().join(TEMP), "half").unwrap();
         claim(dir.path(), NodeId(1)).unwrap();
-        fs::remove_file(dir.path().join(FILE)).unwrap();
+        COPIES.iter().for_each(|name| fs::remove_file(dir.path().join(name)).unwrap());
         fs::write(dir.path().join("letter.txt"), "dear").unwrap();
         let told = refusal(dir.path(), 1);
         assert!(told.contains("letter.txt") && told.contains("an empty or a new directory"), "{told}");
@@ -325,7 +329,8 @@ mod tests {
         claim(dir.path(), NodeId(1)).unwrap().adopt(ClusterId(7)).unwrap();
         let path = dir.path().join(FILE);
         let good = fs::read(&path).unwrap();
-        assert_eq!(good.len(), BODY_LEN + CRC_LEN);
+        assert_eq!(good.len(), LEN_MAX);
+        fs::remove_file(dir.path().join(DUPLICATE)).unwrap();
         for at in 0..good.len() {
             let mut bad = good.clone();
             bad[at] ^= 0x10;
@@ -348,19 +353,41 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let mut ours = claim(dir.path(), NodeId(1)).unwrap();
         ours.adopt(ClusterId(7)).unwrap();
-        ours.keep_level(Level(2)).unwrap();
+        ours.keep_level(Level(9)).unwrap();
         let again = claim(dir.path(), NodeId(1)).unwrap();
-        assert_eq!((again.cluster(), again.level()), (Some(ClusterId(7)), Level(2)));
+        assert_eq!((again.cluster(), again.level()), (Some(ClusterId(7)), Level(9)));
         let before = fs::read(dir.path().join(FILE)).unwrap();
-        let older = Identity::claim(Arc::new(RealDisk), dir.path(), NodeId(1), LevelRange::BEFORE);
+        let levels = LevelRange { last: Level(8), ..LevelRange::OURS };
+        let older = Identity::claim(Arc::new(RealDisk), dir.path(), NodeId(1), levels);
         let told = older.unwrap_err().to_string();
-        assert!(told.contains("format level 2") && told.contains("knows level 1"), "{told}");
+        assert!(told.contains("format level 9") && told.contains("knows level 1 to 8"), "{told}");
         assert!(told.contains("start the program that ran here before"), "{told}");
         assert_eq!(fs::read(dir.path().join(FILE)).unwrap(), before);
         let mut later = before;
         later[8] = 3;
+        fs::remove_file(dir.path().join(DUPLICATE)).unwrap();
         fs::write(dir.path().join(FILE), [&later[..], b"and more"].concat()).unwrap();
         assert!(refusal(dir.path(), 1).contains("version 3"));
+    }
+
+    fn of_version_1(told: &Told) -> Vec<u8> {
+        let mut bytes = encode(told);
+        bytes.truncate(BODY_LEN);
+        bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+        bytes
+    }
+
+    #[test]
+    fn a_directory_of_an_older_level_is_raised_in_both_copies() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let told = Told { node: NodeId(1), cluster: Some(ClusterId(7)), level: Level::FIRST };
+        fs::write(dir.path().join(FILE), of_version_1(&told)).unwrap();
+        claim(dir.path(), NodeId(1)).unwrap().raise_to_served().unwrap();
+        for name in COPIES {
+            let stored = decode(&fs::read(dir.path().join(name)).unwrap());
+            assert_eq!(stored, Ok(Told { level: Level::SERVED, ..told }), "{name}");
+        }
     }
 
     #[test]
@@ -369,7 +396,7 @@ mod tests {
         let all = [Told { cluster: None, ..told }, told, Told { level: Level(2), ..told }];
         let names = ["of no cluster yet", "of a cluster", "of a cluster at level 2"];
         let samples = names.iter().zip(&all).map(|(name, told)| {
-            let bytes = encode(told);
+            let bytes = if told.level == Level::FIRST { of_version_1(told) } else { encode(told) };
             assert_eq!(decode(&bytes), Ok(*told));
             ((*name).to_owned(), bytes)
         });

@@ -134,7 +134,7 @@ async fn run_jobs(service: &Service, recovery: &Recovery) {
         runner::run(keeper.trash(), board).boxed(),
         runner::run(UsageCounter(keeper), board).boxed(),
         runner::run(Schedules::new(parts), board).boxed(),
-        runner::run(Chores::new(parts), board).boxed(),
+        runner::run(Chores(parts), board).boxed(),
     ];
     join_all(jobs).await;
 }

@@ -7,7 +7,7 @@
 //! data servers; `data_servers` answers the requests of data servers. `membership` adds and removes metadata
 //! servers, `dumps` copies and restores the state, and `status` reports how the server and the cluster are.
 //! `jobs` has the background work. Followers share leases and rewrites; `work_division` has their messages.
-//! `survival` judges what a loss would break. `compat` has the answers for older programs.
+//! `survival` judges what a loss would break.
 //!
 //! Each part owns its state and is handed what it needs. `service` holds the parts together, and `server`
 //! builds it. Two more files see all parts: `tasks` starts the background tasks of every server, and
@@ -26,7 +26,6 @@ mod admission;
 pub mod calendar;
 mod check;
 mod coherence;
-mod compat;
 mod data_servers;
 mod disk_parts;
 mod dumps;

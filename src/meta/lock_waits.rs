@@ -53,7 +53,7 @@ pub(super) async fn lock_waits(
             locks.forget(asked);
         }
     }
-    reader.answer(cred, query, Epoch(0), false, |_| None)
+    reader.read(|view, now| reader.answer_in((view, now), cred, query, Epoch(0), None))
 }
 
 /// The answer "still waiting". A client that gets it asks again.

@@ -159,7 +159,7 @@ pub trait Machine: Send + Sync + 'static {
     }
 
     /// Builds a snapshot of the state at one log index, while further entries are applied. The snapshot is
-    /// durable when this returns. Of the older snapshots, only the newest one stays.
+    /// durable when this returns. The older snapshots are removed.
     ///
     /// # Errors
     /// When the disk is full or fails: the previous snapshot stays.
@@ -186,13 +186,8 @@ pub trait Machine: Send + Sync + 'static {
     /// When the directory cannot be written.
     fn incoming_path(&self, id: &str) -> Result<PathBuf, StoreError>;
 
-    /// True if new snapshots are checkpoints, which cost only what has changed.
-    fn has_checkpoints(&self) -> Result<bool, StoreError> {
-        Ok(false)
-    }
-
     /// Says whether the files of checkpoints must be stored twice, because no leader could replace them.
-    fn set_mirrored(&self, _is_mirrored: bool) {}
+    fn set_duplicated(&self, _is_duplicated: bool) {}
 
     /// Verifies files after a failed read, and frees the space of outdated records. Called every few seconds.
     fn tend(&self) -> Result<(), StoreError> {

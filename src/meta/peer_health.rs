@@ -166,7 +166,7 @@ impl PeerHealth {
     fn failed(&self, node: NodeId, error: &RpcError, now: Instant) {
         let mut heard = self.heard.lock();
         if matches!(error, RpcError::Refused { .. } | RpcError::NotReady { .. }) {
-            // The server runs. It is still starting, or its program is too old to answer a pulse.
+            // The server runs. It is still starting.
             heard.silent.remove(&node);
         } else {
             heard.silent.entry(node).or_insert(now);

@@ -136,7 +136,7 @@ impl MetaServer {
         let directory = config.directory.clone();
         let levels = config.program.levels;
         let claim = move || Identity::claim(claimed, &directory, node, levels);
-        let mut identity = runtime::blocking("claim-directory", claim).await?;
+        let identity = runtime::blocking("claim-directory", claim).await?;
         let mut hello = hello_of(&config);
         // Name the cluster in the hello from the beginning, so that a peer of another cluster neither takes
         // our log nor sends us its own.
@@ -149,6 +149,9 @@ impl MetaServer {
 
         let (mut log, state) = open_directory(&config, disk, identity.cluster(), &channels).await?;
         log.former_voters = former_voters;
+        // Consensus is the first to write files that an older level lacks.
+        let raise = move || identity.raise_to_served().map(|()| identity);
+        let mut identity = runtime::blocking("raise-directory", raise).await?;
 
         let peers = Peers { addresses: addresses.clone(), hello: hello.clone(), key: key.clone() };
         let machine: Arc<dyn Machine> = Arc::new(state.clone());

@@ -158,38 +158,15 @@ async fn learn_cluster(
     }
     let keep = move || identity.adopt(cluster).map(|()| identity);
     match runtime::blocking("keep-cluster", keep).await {
-        Ok(identity) => keep_level(&reader, &consensus, identity, last, &stop).await,
+        Ok(identity) => keep_level(&reader, identity, last, &stop).await,
         Err(error) => logs::error!(%error, "cannot store the cluster id in this server's directory"),
-    }
-}
-
-/// Lets the raft log preallocate, mirror and reuse its files, if the format level in the identity file is
-/// high enough. Older programs cannot keep such files, and that level keeps them out of the directory.
-fn allow_log_formats(consensus: &Consensus, identity: &Identity) {
-    if identity.level() >= Level::PACKED
-        && let Err(error) = consensus.room_ahead()
-    {
-        logs::warn!(%error, "the raft log cannot preallocate its files");
-    }
-    if identity.level() >= Level::META_MIRRORS {
-        consensus.allow_log_mirrors();
-    }
-    if identity.level() >= Level::LOG_REUSE {
-        consensus.allow_log_reuse();
     }
 }
 
 /// Keeps the format level up to date in the directory's identity file. A program that does not know this
 /// level then leaves the directory unchanged. `last` is the highest level that this program knows.
 /// Also verifies that file, at first and then once an hour.
-async fn keep_level(
-    reader: &StateReader,
-    consensus: &Consensus,
-    mut identity: Identity,
-    last: Level,
-    stop: &StopSignal,
-) {
-    allow_log_formats(consensus, &identity);
+async fn keep_level(reader: &StateReader, mut identity: Identity, last: Level, stop: &StopSignal) {
     let failures = Failures::new();
     let mut due = runtime::now();
     loop {
@@ -210,7 +187,6 @@ async fn keep_level(
                         return logs::error!(%error, "cannot store the format level in this server's directory");
                     }
                 };
-                allow_log_formats(consensus, &identity);
             }
             Ok(_) => {}
             Err(error) => {

@@ -1,6 +1,6 @@
 //! The messages by which the leader divides work among the servers: subleases, and the job of the rewriter.
 //!
-//! They travel in frames of the kind `DIVISION`, from format level 4 on. Holds: new variants go to the end.
+//! They travel in frames of the kind `DIVISION`. Holds: new variants go to the end.
 //! Not here: what they cause (`coherence/leases`, `jobs/rewrite`).
 
 use serde::{Deserialize, Serialize};

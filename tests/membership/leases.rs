@@ -3,31 +3,10 @@
 use std::time::Duration;
 
 use pohmelfs::runtime;
-use pohmelfs::types::{Cookie, Cred, Query, QueryReply, ROOT_INODE, SessionId, SetAttr};
-use pohmelfs::wire::message::{LeaseRequest, MetaReply, MetaRequest};
-use pohmelfs_kit::{Cluster, LONG, until};
+use pohmelfs::types::{ROOT_INODE, SetAttr};
+use pohmelfs_kit::{Cluster, until};
 
 use super::done;
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_knows_no_recalls_gets_an_exact_answer_and_no_lease() {
-    let cluster = Cluster::start(1, 0).await;
-    cluster.at_newest_level().await;
-    let reader = cluster.client().await;
-    let holder = cluster.client().await;
-    holder.start_write_back();
-    let inode = holder.mkdir("/dir", 0o755).await.unwrap().inode;
-    for number in 0..20 {
-        holder.mkdir(format!("/dir/{number}"), 0o755).await.unwrap();
-    }
-    let query = Query::List { inode, after: Cookie(0), limit: 100 };
-    let request = LeaseRequest { session: SessionId(0), cred: Cred::root(), query, span_ms: 100 };
-    let reply = reader.request(&MetaRequest::Lease(request), LONG).await.unwrap();
-    let MetaReply::Leased { result: Ok(QueryReply::Listed { entries, .. }), span_ms: 0 } = reply else {
-        panic!("{reply:?}")
-    };
-    assert_eq!(entries.len(), 20);
-}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "variant of a_follower_gives_leases_and_rewrites_and_the_other_one_takes_over"]

@@ -32,7 +32,7 @@ use super::sublessees::{Sublessees, answers_on_sublease};
 /// Number of founders: the metadata servers that form the cluster at the start.
 pub const META: usize = 3;
 pub const DATA: usize = 3;
-/// In some runs, this founder poses as an older program: it reports only format levels that have no leases.
+/// In some runs, this founder poses as a program of the last release for good.
 pub const OLDER: NodeId = NodeId(3);
 /// Log entries between two Raft snapshots, unless the logs are short.
 pub const SNAPSHOT_ENTRIES: u64 = 150;
@@ -367,6 +367,11 @@ fn ip_of(host: usize) -> String {
     format!("10.0.0.{}", host + 1)
 }
 
+/// True if the identity file on `disk` names a cluster.
+fn knows_cluster(disk: &dyn pohmelfs::runtime::disk::Disk) -> bool {
+    disk.read("/meta/pohmelfs-meta".as_ref()).is_ok_and(|identity| identity.get(12) == Some(&1))
+}
+
 /// The program of metadata server `node` on `host`: a founder, or a server that will join.
 fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
     let peers = (0..META).map(node_of).map(|peer| Peer {
@@ -389,9 +394,6 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
         limits: MetaLimits { snapshot_entries: SNAPSHOT_ENTRIES, keep_entries: 40, ..MetaLimits::default() },
         ..MetaConfig::example()
     };
-    if shared.features.has(Feature::OlderServer) && node == OLDER {
-        config.program.levels.last = Level::PACKED;
-    }
     if shared.features.has(Feature::ShortLogs) {
         config.limits.snapshot_entries = 25;
         config.limits.keep_entries = 0;
@@ -407,6 +409,12 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
     Box::new(move |disk| {
         let mut config = config.clone();
         let shared = shared.clone();
+        if shared.features.has(Feature::OlderServer)
+            && !config.join
+            && (node == OLDER || !knows_cluster(&*disk))
+        {
+            config.program.levels.last = Level::SERVED;
+        }
         if shared.features.has(Feature::UnequalTimers) {
             let min = 150 << pohmelfs::runtime::random_below(4);
             config.timers.election_ms_min = min;

@@ -27,7 +27,6 @@ pub fn drawn(seed: u64) -> BTreeSet<Effect> {
     let can_show = |feature: &_| match feature {
         LateReturn => features.has(Moves),
         AccessTimes => !features.has(Delegations),
-        LargeFiles | LongEdits | SilentSublessee | TinyCaches => !features.has(OlderServer),
         // The second feature sends the same updates, and would hide that the first is idle.
         Snapshots => !features.has(Copies),
         Objects => !features.has(Versions),

@@ -9,9 +9,6 @@ use std::time::Duration;
 
 use pohmelfs::client::{Client, ClientError, ExtentLocation, OpenOptions, Reader};
 use pohmelfs::runtime;
-use pohmelfs::types::Level;
-use pohmelfs::wire::message::{MetaReply, MetaRequest};
-use pohmelfs::wire::status::ClusterStatus;
 use pohmelfs_kit::content_of;
 
 use super::cluster::meta_addresses;
@@ -25,18 +22,6 @@ const PAUSE: Duration = Duration::from_millis(300);
 /// After the faults, the first block may take this long.
 const PATIENCE: Duration = Duration::from_secs(100);
 
-/// Faults can keep a new cluster at its first format level, whose inline extents are left to compaction.
-async fn await_level(client: &Client) {
-    loop {
-        let status = until_done(|| client.request(&MetaRequest::Status, Duration::from_secs(5))).await;
-        let MetaReply::Status(json) = status else { panic!("{status:?}") };
-        if serde_json::from_str::<ClusterStatus>(&json).unwrap().level >= Level::INLINE_WRITES.0 {
-            return;
-        }
-        runtime::sleep(PAUSE).await;
-    }
-}
-
 /// Returns the rules that were broken.
 pub async fn run(work: Work, until: Duration) -> Vec<String> {
     let client = as_mount(workload::connect("destaging", &meta_addresses()).await);
@@ -47,7 +32,6 @@ pub async fn run(work: Work, until: Duration) -> Vec<String> {
     let mut pages = BTreeMap::<u64, Vec<u8>>::new();
     let mut unknown = BTreeSet::<u64>::new();
     let mut broken = Vec::new();
-    await_level(&client).await;
     while now() < until || pages.len() < 2 {
         let offset = (1 + runtime::random_below(PAGES)) * 2 * PAGE as u64;
         let bytes = content_of(&work.clock.now().to_string(), PAGE);

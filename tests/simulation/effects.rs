@@ -17,7 +17,7 @@ use pohmelfs::types::{
     RecoveryStep, RewriteStep, RightsStep, Tier, Update,
 };
 
-use super::cluster::{DATA, Look, META, OLDER, SNAPSHOT_ENTRIES, node_of};
+use super::cluster::{DATA, Look, META, SNAPSHOT_ENTRIES, node_of};
 use super::editors::CROWD;
 use super::features::Feature::{self, *};
 use super::moves;
@@ -87,7 +87,7 @@ pub fn count_flip() {
 pub fn look(Look { node, meta, .. }: &Look) {
     note_if(meta.snapshot > 0 && meta.purged == meta.snapshot && meta.snapshot < SNAPSHOT_ENTRIES, ShortLogs);
     if meta.leader == Some(*node) {
-        note_if(*node == OLDER && meta.session_count > 0 && meta.level <= Level::PACKED.0, OlderServer);
+        note_if(meta.session_count > 0 && meta.level == Level::SERVED.0, OlderServer);
         note_if(meta.lease_fill >= 1.0, TinyCaches);
         RECORD.with_borrow_mut(|record| record.is_crowded = meta.session_count > CROWD as u64);
     }

@@ -16,7 +16,8 @@ const STREAM: u64 = 0x6665_6174_7572_6573;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Feature {
-    /// A server of an older program keeps the cluster below the newest format level.
+    /// A rolling upgrade: the founders know only the level of the last release, until they restart in a
+    /// founded cluster. One is never upgraded.
     OlderServer,
     /// Metadata servers are added and removed (`members`).
     Newcomers,
@@ -160,8 +161,6 @@ const OF_DISKS: [Feature; 11] = [
 /// These make names that the history does not record, so the judges could not explain the recorded workload
 /// beside them. They need [`Delegations`].
 const UNRECORDED: [Feature; 6] = [Quotas, Snapshots, Objects, Copies, Mirror, Versions];
-/// These need a format level that the older server does not know.
-const NEWER: [Feature; 8] = [Packs, Tiers, Newcomers, Keys, Delegations, Rewrites, Moves, Sharers];
 
 #[derive(Clone, Debug, Default)]
 pub struct Features(BTreeSet<Feature>);
@@ -179,7 +178,6 @@ impl Features {
                 && (seed >= VERSIONS_FROM || feature != Versions)
                 && (seed >= BUSY_DISKS_FROM || feature != BusyDisks)
                 && (!is_of_disks || OF_DISKS.contains(&feature))
-                && !(drawn.has(OlderServer) && NEWER.contains(&feature))
                 && !((drawn.has(Moves) || drawn.has(Tiers)) && feature == NewDisk)
                 && (drawn.has(Delegations) || !UNRECORDED.contains(&feature));
             if dice.random_bool(chance) && fits {
@@ -217,20 +215,16 @@ fn traits(plan: &Plan) -> BTreeSet<String> {
 }
 
 #[test]
-fn any_two_features_or_faults_meet_unless_an_older_server_lacks_one() {
+fn any_two_features_or_faults_meet_unless_they_exclude_each_other() {
     let plans: Vec<_> = (FULL_FROM..BUSY_DISKS_FROM + 2000).map(|seed| traits(&Plan::of(seed))).collect();
     let all: BTreeSet<&String> = plans.iter().flatten().collect();
     assert!(CHANCES.iter().all(|(feature, _)| all.contains(&format!("{feature:?}"))), "{all:?}");
     assert!(all.iter().any(|name| *name == "Moves:Drain") && all.iter().any(|name| *name == "Moves:Lose"));
-    let is_newer =
-        |name: &str| NEWER.iter().chain(&UNRECORDED).any(|newer| name.starts_with(&format!("{newer:?}")));
     for one in &all {
         let met: BTreeSet<&String> = plans.iter().filter(|plan| plan.contains(*one)).flatten().collect();
         for other in &all {
             let is_excluded = [(one, other), (other, one)].iter().any(|(a, b)| {
-                (**a == "OlderServer" && is_newer(b))
-                    || (["NewDisk", "SwapDisk"].contains(&a.as_str())
-                        && (b.starts_with("Moves") || **b == "Tiers"))
+                ["NewDisk", "SwapDisk"].contains(&a.as_str()) && (b.starts_with("Moves") || **b == "Tiers")
             });
             assert_eq!(met.contains(other), !is_excluded, "{one} with {other}");
         }

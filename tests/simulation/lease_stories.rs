@@ -21,7 +21,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::cluster::{OLDER, meta_addresses, node_of};
+use super::cluster::{meta_addresses, node_of};
 use super::delegation_stories::{Held, mkdir, name, succeeds};
 use super::distant::DistantReader;
 use super::workload;
@@ -92,25 +92,6 @@ pub async fn run(seed: u64, time: Duration, distant: DistantReader) -> Vec<Strin
     cast.reader.close().await;
     cast.writer.close().await;
     broken
-}
-
-/// The story for a cluster with an older server: a new server leads first, and then the older one. Neither
-/// may give a lease, because the older program could not recall it. The simulated older server only reports
-/// older format levels, and would recall leases like a new one. No stale read would reveal a wrong lease, so
-/// this story checks the client's number of leases instead.
-pub async fn beside_older_server() -> Vec<String> {
-    let client = workload::connect("reader", &meta_addresses()).await;
-    let mut had_lease = false;
-    for leader in [node_of(0), OLDER] {
-        drop(hand_over(&client, Some(leader)).await);
-        // Ask more than once, because a reader gets no lease on the root while other clients change it.
-        for _ in 0..10 {
-            had_lease |= client.getattr(ROOT_INODE).await.is_ok() && client.lease_count() > 0;
-            runtime::sleep(MOMENT * 10).await;
-        }
-    }
-    client.close().await;
-    Vec::from_iter(had_lease.then(|| "a client has a lease although a member runs an older program".into()))
 }
 
 /// Asks the leader to let another server lead. Returns the server that led before, if there was one.

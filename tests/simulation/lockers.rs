@@ -204,11 +204,8 @@ impl Locker {
         Self { files: history.open(&client).await, client, history, clock }
     }
 
-    /// Locks a file of its own for good. `None` if the cluster's format level lets no session lapse.
+    /// Locks a file of its own for good.
     pub async fn lock_unwanted(&self, number: u64) -> Option<FileLocks> {
-        let status = until_done(|| self.client.request(&MetaRequest::Status, Duration::from_secs(5))).await;
-        let MetaReply::Status(json) = status else { panic!("{status:?}") };
-        serde_json::from_str::<ClusterStatus>(&json).ok().filter(|status| status.level >= Level::LAPSES.0)?;
         let [dir, ..] = self.history.0.lock().inodes.unwrap();
         let own = format!("own-{number}");
         let inode = until_done(|| self.client.create_at(dir, name(&own), 0o644, false)).await.0.inode;

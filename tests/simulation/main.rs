@@ -425,14 +425,6 @@ fn the_same_seed_gives_the_same_trace() {
     }
 }
 
-/// The leader gives no lease while any member runs an older program, which could not recall leases.
-#[test]
-fn a_cluster_with_an_older_server_gives_no_lease() {
-    let seed = first_seed_with(OlderServer);
-    let output = child(seed, Some(&[]));
-    assert!(output.status.success(), "seed {seed} without its faults:\n{}", printed(&output));
-}
-
 /// Every patch for `scripts/simulate --broken` still applies to the sources.
 #[test]
 fn the_patches_of_broken_builds_still_apply() {

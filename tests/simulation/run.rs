@@ -145,7 +145,7 @@ impl Plan {
 
     /// A disaster strikes when the disks are fast again, and takes as long as all faults before it.
     fn ends_in_disaster(&self) -> bool {
-        self.seed >= FULL_FROM && !self.has(OlderServer) && !DISK_SEEDS.contains(&self.seed)
+        self.seed >= FULL_FROM && !DISK_SEEDS.contains(&self.seed)
     }
 }
 
@@ -478,7 +478,6 @@ impl Running {
         begin_if!(plan.has(Keys) && plan.has(Delegations), "confined client", || rights::use_bounds(
             FAULTS_UNTIL
         ));
-        begin_if!(plan.has(OlderServer), "stories", lease_stories::beside_older_server);
         if plan.has(Delegations) {
             let seed = plan.seed;
             let distant = DistantReader::start(&mut self.cluster);
@@ -487,7 +486,7 @@ impl Running {
             let host = self.cluster.hosts.len();
             begin_if!(true, "cut-off holder", move || delegation_outage::run(network.clone(), host));
         }
-        let destages = plan.seed >= FULL_FROM && !plan.has(OlderServer);
+        let destages = plan.seed >= FULL_FROM;
         let paged = work.clone();
         begin_if!(destages, "destaging", move || super::destaging::run(paged.clone(), FAULTS_UNTIL));
         let small = work.clone();

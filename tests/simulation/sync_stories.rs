@@ -112,23 +112,6 @@ fn the_next_dump_and_snapshot_have_the_synced_writes_of_a_dead_writer() {
     assert!(kept == table(1));
 }
 
-#[test]
-fn synced_writes_use_blocks_while_a_cluster_is_upgraded() {
-    let mut stage = Stage::with_config(1, |config| config.program.levels.last = Level::LAPSES);
-    stage.start_data_servers();
-    for server in 0..META {
-        assert_eq!(write(&mut stage, server), 0, "with {server} new servers");
-        stage.hosts[server].power_off(1);
-        stage.servers[&server].lock().edit = |_| ();
-        stage.hosts[server].start();
-        stage.pass(2000);
-        assert!(read(&mut stage) == table(server));
-    }
-    // No program is old any more, so only a refusal can tell the client that the level still is.
-    write(&mut stage, META);
-    assert!(read(&mut stage) == table(META));
-}
-
 /// Reads and writes a page under a lock, `count` times, with the calls that a mount makes for that.
 async fn transactions(client: Client, file: File, count: u64, is_synced: bool) {
     let inode = file.inode();

@@ -126,18 +126,8 @@ fn golden_meta_messages() {
         MetaRequest::Dump(DumpRequest::Begin),
         MetaRequest::Restore(restore_steps().remove(2)),
         MetaRequest::Grace { node, kept: Some(Kept { block_count: 300, len: 70_000 }) },
-        MetaRequest::Lease(LeaseRequest {
-            session: SessionId(300),
-            cred: cred(),
-            query: Query::StatFs,
-            span_ms: 300,
-        }),
         MetaRequest::Replaced { node, address: NodeAddress(ADDRESS.into()) },
         MetaRequest::FilesFree,
-        MetaRequest::Troubles {
-            node,
-            troubles: vec![HealthCheck { what: "bad".into(), hint: "mend".into() }],
-        },
         MetaRequest::Records(RecordsRequest { holder, cred: cred(), query: Query::StatFs, epoch: Epoch(4) }),
         MetaRequest::Watch { holder, wait_ms: 300, prolongs: true },
         MetaRequest::Change(ChangeRequest {
@@ -155,7 +145,7 @@ fn golden_meta_messages() {
     ];
     for request in &requests {
         let expected = match request {
-            MetaRequest::Query { .. } | MetaRequest::Lease(_) | MetaRequest::Records(_) => Some("query"),
+            MetaRequest::Query { .. } | MetaRequest::Records(_) => Some("query"),
             MetaRequest::Update(_) | MetaRequest::Change(_) => Some("update"),
             _ => None,
         };
@@ -229,7 +219,6 @@ fn golden_meta_messages() {
         MetaReply::Restore(Ok(RestoreProgress { floor: 1 << 50, next: 7, is_done: false })),
         MetaReply::Restore(Err(RestoreRefusal::NotRestoring)),
         MetaReply::Grace(Some(Grace { below: SessionId(1 << 50), until: Timestamp(5) })),
-        MetaReply::Leased { result: Ok(QueryReply::Waits(true)), span_ms: 300 },
         MetaReply::FilesFree(Some(70_000)),
         MetaReply::Records(records_reply()),
         rights::reply(),

@@ -173,6 +173,8 @@ pub fn covers(name: &str, source: &str, samples: &[Sample]) {
     let body = text[from..].lines().skip(1).take_while(|line| *line != "}");
     let variants =
         body.filter_map(|line| line.strip_prefix("    ").filter(|l| l.starts_with(char::is_uppercase)));
+    // A variant that only holds its position has no value.
+    let variants = variants.filter(|line| !line.ends_with("(Unused),"));
     let variants: Vec<String> =
         variants.map(|l| l.chars().take_while(|c| c.is_alphanumeric()).collect()).collect();
     assert!(!variants.is_empty(), "{source}: no variants of enum {name} found");

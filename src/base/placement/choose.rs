@@ -304,12 +304,6 @@ mod tests {
         };
         assert!(classes.iter().all(|class| (0..20).all(|seed| class_of(*class, seed, &[]) == Some(*class))));
         assert_eq!(class_of(classes[2], 0, &[NodeId(101)]), None, "a coded block needs all members");
-        let mut older = map.clone();
-        crate::placement::hide_classes(&mut older);
-        for (id, entry) in &older.groups {
-            assert_eq!(entry.members, map.groups[id].members);
-            assert!(map.groups_of(StorageClass::DEFAULT).any(|group| group.group == entry.group));
-        }
     }
 
     #[test]

@@ -51,8 +51,7 @@ impl Facts {
         domain_count(map, self.takers_of(Tier::Fast).map(|(node, _)| node))
     }
 
-    /// The groups that `class` lacks. Only servers that send reports may join them: the others run an older
-    /// program, which does not know storage classes.
+    /// The groups that `class` lacks. Only servers that send reports may join them.
     #[must_use]
     pub fn new_groups(&self, map: &ClusterMap, class: StorageClass) -> Vec<Group> {
         self.new_groups_in(map, None, class)

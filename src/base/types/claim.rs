@@ -96,9 +96,9 @@ pub enum ClaimKind {
     Writes,
     /// The delegation with this number.
     Delegation { number: u64 },
-    /// A question for the size and the time of a claimed file. An older writer ends it, to no effect.
+    /// A question for the size and the time of a claimed file.
     Peek,
-    /// A request to store all changes and keep claims. A client that fails, or is too old, ends it undone.
+    /// A request to store all changes and keep claims. A client that fails ends it undone.
     Flush { is_done: bool },
     /// The locks of a file, which the session grants by itself (decision 0089).
     Locks,

@@ -3,7 +3,7 @@
 //! Holds: these functions never change, because they read stored labels, also in the replay of an old log.
 
 use super::KeySerial;
-use super::sessions::{ClientInfo, SessionKind};
+use super::sessions::SessionKind;
 
 /// The kind of a session that has declared none.
 #[must_use]
@@ -13,12 +13,6 @@ pub fn kind_by_label(label: &str) -> SessionKind {
     }
     let stated = split_key(label).map_or(label, |(_, stated)| stated);
     if stated.starts_with("mount ") { SessionKind::MountWithoutFlush } else { SessionKind::Program }
-}
-
-/// True for a release without mirrors. Its mount may have a lapsed session forgotten before it has stored the
-/// changes of that session. Its gateway serves anonymous readers from a target.
-pub(crate) fn predates_mirrors(client: &ClientInfo) -> bool {
-    ["0.4.", "0.5.", "0.6."].iter().any(|old| client.version.starts_with(old))
 }
 
 /// The key that a server has written before a label, and the label that the client has stated.

@@ -30,7 +30,7 @@ impl Cred {
     /// first 255 of `groups`.
     ///
     /// As a mark, the number 4294967295 is appended to the supplementary groups. No real group can have this
-    /// number, so older programs ignore the mark.
+    /// number.
     #[must_use]
     pub fn vouched(uid: u32, gid: u32, mut groups: Vec<u32>) -> Self {
         groups.truncate(Self::GROUPS_MAX - 1);

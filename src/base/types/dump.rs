@@ -105,7 +105,7 @@ pub fn unpack_records(packed: &Bytes) -> Option<Vec<(Bytes, Bytes)>> {
     let mut records = Vec::new();
     let mut at = 0;
     let len_at = |at: usize| {
-        let four = packed.get(at..at.checked_add(4)?)?.try_into().ok()?;
+        let four = *packed.get(at..)?.first_chunk()?;
         usize::try_from(u32::from_le_bytes(four)).ok()
     };
     while at < packed.len() {

@@ -84,7 +84,7 @@ fs_errors! {
     /// EOPNOTSUPP.
     Unsupported = 1017, 95, "operation not supported (EOPNOTSUPP)";
     /// E2BIG: an extended attribute is too long.
-    XattrTooBig = 1018, 7, "extended attribute too big (E2BIG): a value has at most 65536 bytes, but 3840 in an ACL or below format level 7 (see `pohmelfs cluster upgrade`)";
+    XattrTooBig = 1018, 7, "extended attribute too big (E2BIG): a value has at most 65536 bytes, but 3840 in an ACL";
     /// ERANGE: a name of an extended attribute is too long or empty.
     XattrName = 1019, 34, "name of an extended attribute out of range (ERANGE): 1 to 255 bytes";
     /// The session is unknown or has expired: open a new one. Its handles and locks are lost.

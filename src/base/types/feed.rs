@@ -17,7 +17,7 @@ pub const REPORT_MS: u64 = 60_000;
 /// The most files in one [`FeedUpdate::Closed`]: as many as a batch can write.
 pub const CLOSED_MAX: usize = super::DelegationUpdate::STEPS_MAX;
 
-/// What a client promises with the request id of its `OpenSession`. Older servers ignore that id.
+/// What a client promises with the request id of its `OpenSession`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionPromise {
     Nothing = 0,
@@ -144,13 +144,13 @@ pub enum FeedAnswer {
     Forgotten,
     /// The directory has not been marked all the time since the cursor.
     Unmarked,
-    /// The `Page` of an audit.
+    /// Holds its position. No server sends it.
     Audited {
         entries: Vec<Audited>,
         next: Cursor,
         has_more: bool,
     },
-    /// Takes the place of `Audited` and `Forgotten` for an audit whose program knows format level 8.
+    /// Takes the place of `Page` and `Forgotten` for an audit.
     AuditPage(AuditPage),
 }
 

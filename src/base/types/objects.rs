@@ -295,6 +295,6 @@ pub enum AccessKeyUpdate {
     Add(Box<AccessKey>),
     /// Removes the one with this name or id.
     Revoke(String),
-    /// Adds one that may write, but weaken no object lock. Older gateways take it for a read-only key.
+    /// Adds one that may write, but weaken no object lock.
     AddKeepingLocks(Box<AccessKey>),
 }

@@ -35,7 +35,7 @@ pub enum SessionKind {
     Program,
     /// A mount. The sealing of a bucket waits for its report of open files.
     Mount,
-    /// A mount of release 0.1 or 0.2. It cannot confirm a flush, and may keep writes without a claim.
+    /// A mount whose stored label is that of release 0.1 or 0.2. No program declares this kind.
     MountWithoutFlush,
 }
 

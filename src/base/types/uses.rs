@@ -6,7 +6,7 @@
 //! Not here: the uses of updates (`update_properties`).
 
 use super::space::{Account, SpaceQuery, SpaceUpdate};
-use super::{Cred, InodeId, KeyInfo, KeyUsers, Level, Name, Query};
+use super::{Cred, InodeId, KeyInfo, KeyUsers, Name, Query};
 
 /// What a request does with an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,12 +97,6 @@ impl KeyInfo {
     #[must_use]
     pub fn is_confined(&self) -> bool {
         self.path.is_some() || self.users != KeyUsers::Any
-    }
-
-    /// The format level from which this key, if it is confined, gets leases and delegations.
-    #[must_use]
-    pub const fn tenant_level(&self) -> Level {
-        if matches!(self.users, KeyUsers::Any) { Level::TENANTS } else { Level::USER_TENANTS }
     }
 }
 

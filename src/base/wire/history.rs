@@ -11,7 +11,7 @@ use crate::types::{BlockRef, ClusterId, LogIndex, NodeId};
 pub enum HistoryRequest {
     /// How far has the state come? Answered by [`HistoryReply::Mark`], after a linearizable read.
     Look(NodeId),
-    /// Raises the signature of a data server, if the format level has signatures. Answered by
+    /// Raises the signature of a data server. Answered by
     /// `MetaReply::Done`, from the leader.
     Sign {
         /// The data server.

@@ -24,8 +24,7 @@ pub struct Draw {
     pub unit: RateUnit,
     /// The most that the caller wants. With 0, it only asks whether it still has to wait.
     pub wish: u64,
-    /// True if a server draws for clients of an older release. It cannot tell their recalled flushes from
-    /// their new work.
+    /// Ignored, and always sent as false. It keeps its byte on the wire.
     pub is_for_older: bool,
 }
 
@@ -34,7 +33,7 @@ pub struct Draw {
 pub enum Drawn {
     /// The caller may use `amount` after `wait_ms`.
     After { amount: u64, wait_ms: u64 },
-    /// All work that waits may go on, because others may be waiting for it.
+    /// Never answers a draw of this program. It keeps its position on the wire.
     Waived,
     /// The key has no such rate.
     Unlimited,

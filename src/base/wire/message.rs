@@ -124,9 +124,8 @@ pub enum MetaRequest {
         /// What the data server keeps; none: not counted yet.
         kept: Option<Kept>,
     },
-    /// A query of an older client. Its wish for a lease is not granted. Answered by [`MetaReply::Leased`],
-    /// from the leader.
-    Lease(LeaseRequest),
+    /// Holds its position.
+    Lease(Unused),
     /// A data server reports that it still runs, although a second server has registered under the same id.
     /// Answered by [`MetaReply::Done`].
     Replaced {
@@ -137,14 +136,8 @@ pub enum MetaRequest {
     },
     /// How many more files the metadata servers have room for. Answered by [`MetaReply::FilesFree`].
     FilesFree,
-    /// The current troubles of a running data server; they replace those of its last report. Answered by
-    /// [`MetaReply::Done`].
-    Troubles {
-        /// The data server that sends this.
-        node: NodeId,
-        /// The troubles, at most [`TROUBLES_MAX`].
-        troubles: Vec<HealthCheck>,
-    },
+    /// Holds its position.
+    Troubles(Unused),
     /// Get the records from which the client can answer a query itself. Answered by [`MetaReply::Records`],
     /// from the leader.
     Records(RecordsRequest),
@@ -242,7 +235,8 @@ pub enum MetaRequest {
     NoteOrder(std::sync::Arc<crate::types::audit::AuditOrigin>, String),
     /// Measure something on the server that is asked.
     Probe(super::probe::Probe),
-    /// As `Troubles`, with codes: a list of `health::Finding` in JSON.
+    /// The current findings of a running data server, as a list of `health::Finding` in JSON. They replace
+    /// those of its last report. Answered by [`MetaReply::Done`].
     Findings {
         node: NodeId,
         json: String,
@@ -292,19 +286,10 @@ pub struct HealthCheck {
     pub hint: String,
 }
 
-/// A query whose answer the caller wants to keep. A lease covers only answers to [`Query::List`],
-/// [`Query::Steps`] and [`Query::Here`]: their names, their attributes, and the permission to search.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaseRequest {
-    /// The session that keeps the answer, or 0 for none. Updates of this session do not wait for the lease.
-    pub session: SessionId,
-    /// The user with whose rights the query runs.
-    pub cred: Cred,
-    /// The question itself.
-    pub query: Query,
-    /// Longest lease, in milliseconds from the moment the request is sent.
-    pub span_ms: u32,
-}
+/// The content of a variant that only holds its position, so that later variants keep their numbers. It has
+/// no value: such a message cannot be made, and fails to decode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Unused {}
 
 /// Tells the leader which client keeps records, and which recalls that client has received and carried out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -318,7 +303,7 @@ pub struct Holder {
     /// The number of the last recall that the client has received. It may be higher than `seen`: a recall
     /// counts as carried out only after the kernel's cached copies of the recalled answers have expired.
     pub told: u64,
-    /// The newest format level whose records the client can read.
+    /// The newest format level that the client knows. A leader of release 0.7 compares it with the cluster's.
     pub level: Level,
 }
 
@@ -446,7 +431,7 @@ pub enum MetaReply {
         addresses: Vec<(NodeId, NodeAddress)>,
         /// The answer shows every update up to this log index. For [`Reading::Beside`], `None` means that the
         /// answer is exact. `Some` means that the caller must check: the answer is exact if the logs of all
-        /// listed servers end at or before this index. Older servers set this field only for `Beside`.
+        /// listed servers end at or before this index.
         as_of: Option<LogIndex>,
     },
     /// To `KeepAlive`.
@@ -520,15 +505,8 @@ pub enum MetaReply {
     Restore(Result<RestoreProgress, RestoreRefusal>),
     /// To `Grace`: the current grace, if there is one.
     Grace(Option<Grace>),
-    /// To `Lease`.
-    Leased {
-        /// The answer. It shows every update acknowledged before the question.
-        result: FsResult<QueryReply>,
-        /// Length of the lease in milliseconds, counted from the moment the request was sent. If an update of
-        /// another session changes the answer, its acknowledgement waits until the lease has ended. 0: no
-        /// lease.
-        span_ms: u32,
-    },
+    /// Holds its position.
+    Leased(Unused),
     /// To `FilesFree`: the approximate number; none: not known yet.
     FilesFree(Option<u64>),
     /// To `Records`.

@@ -1,4 +1,4 @@
-//! Keep-alives. With that of format level 6, the leader asks about whole ranges of orphans (decision 0073).
+//! Keep-alives. With a [`Renewal`], the leader asks about whole ranges of orphans (decision 0073).
 
 use serde::{Deserialize, Serialize};
 

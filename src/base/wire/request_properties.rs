@@ -29,15 +29,14 @@ use crate::types::limits::LimitedKey;
 use crate::types::machines::MachineRequest;
 use crate::types::object_versions::VersionsQuery;
 use crate::types::order_text::{self as update_text, list, quoted};
-use crate::types::past::PastQuery;
 use crate::types::sites::SiteOrder;
 use crate::types::{Access, Claim, FilesOrder, Level, Query, RestoreStep, SessionId, Unreferenced, Update};
 
 /// One row of the table.
 #[derive(Clone, Debug)]
 pub struct RequestRow<'r> {
-    /// The format level below which a server neither runs nor forwards the request. A request of level 1 may
-    /// still be unknown to an older program, and its handler may demand more.
+    /// The format level below which a server neither runs nor forwards the request. A request of a level
+    /// above [`Level::SERVED`] says so in its row, because not every member's program may decode it.
     pub level: Level,
     /// The right that the caller's key must have.
     pub need: Need,
@@ -89,18 +88,17 @@ impl TieBreaker {
 
 /// The row of a request that is no order, and so has no line in the audit log.
 const fn plain(
-    level: u16,
     need: Need,
     answerer: Answerer,
     tie_breaker: TieBreaker,
     sessions: Sessions<'_>,
 ) -> RequestRow<'_> {
-    RequestRow { level: Level(level), need, answerer, tie_breaker, sessions, audit: None }
+    RequestRow { level: Level::SERVED, need, answerer, tie_breaker, sessions, audit: None }
 }
 
 /// The row of an operator's order. It needs an admin's key and no session, and the tie-breaker takes it.
-fn order(level: u16, answerer: Answerer, text: impl Into<OrderText>) -> RequestRow<'static> {
-    RequestRow { audit: Some(text.into()), ..plain(level, Admin, answerer, RefusesData, Nobody) }
+fn order(answerer: Answerer, text: impl Into<OrderText>) -> RequestRow<'static> {
+    RequestRow { audit: Some(text.into()), ..plain(Admin, answerer, RefusesData, Nobody) }
 }
 
 impl MetaRequest {
@@ -111,84 +109,70 @@ impl MetaRequest {
             // The requests of clients.
             Self::Update(sent) => of_update(sent),
             Self::Change(change) => of_change(change),
-            Self::Attributed(..) => plain(1, Admin, Leader, RefusesData, Nobody),
+            Self::Attributed(..) => plain(Admin, Leader, RefusesData, Nobody),
             Self::Query { query, reading, .. } => of_query(query, reading),
-            Self::KeepAlive(alive) => plain(1, Read, Leader, Refuses, One(alive.session)),
-            Self::Renew(renewal) => plain(6, Read, Leader, Refuses, One(renewal.keep_alive.session)),
-            Self::Lease(lease) if lease.session == SessionId(0) => {
-                plain(1, WholeRead, Leader, Refuses, Nobody)
-            }
-            Self::Lease(lease) => plain(1, WholeRead, Leader, Refuses, One(lease.session)),
+            Self::KeepAlive(alive) => plain(Read, Leader, Refuses, One(alive.session)),
+            Self::Renew(renewal) => plain(Read, Leader, Refuses, One(renewal.keep_alive.session)),
             Self::Records(_) | Self::Watch { .. } | Self::LeaseSnapshots(_) => {
-                plain(1, WholeRead, Leader, Refuses, Nobody)
+                plain(WholeRead, Leader, Refuses, Nobody)
             }
             Self::Claims(request) => of_claims(request),
-            Self::Peek(Peek::Ask(_) | Peek::Yielded(_)) => plain(1, Read, Leader, Refuses, Nobody),
-            Self::Peek(Peek::Tell(claim, _)) => plain(1, Read, Leader, Refuses, One(claim.session)),
+            Self::Peek(Peek::Ask(_) | Peek::Yielded(_)) => plain(Read, Leader, Refuses, Nobody),
+            Self::Peek(Peek::Tell(claim, _)) => plain(Read, Leader, Refuses, One(claim.session)),
             Self::Delegation(request) => of_delegation(request),
-            Self::Accepted | Self::FilesFree => plain(1, Read, Any, RefusesData, Nobody),
-            Self::Policy(_) | Self::TieredPolicy(_) => plain(1, Read, Any, RefusesData, Nobody),
-            Self::Space { query, .. } if query.uses().is_some() => plain(1, Read, Any, RefusesData, Nobody),
-            Self::Space { .. } => plain(1, WholeRead, Any, RefusesData, Nobody),
-            Self::Past { query: PastQuery::Mirrors(_) | PastQuery::Unstored(_), .. } => {
-                plain(8, Read, Any, Refuses, Nobody)
-            }
-            Self::Past { .. } => plain(4, Read, Any, Refuses, Nobody),
-            Self::Flush(_) | Self::FlushBelow(..) => plain(4, Write, Leader, RefusesData, Nobody),
-            Self::Feed(_) => plain(5, Read, Any, Refuses, Nobody),
-            Self::FeedOfUsers(_) => plain(6, Read, Any, Refuses, Nobody),
-            Self::Abandon(blocks) => plain(1, Write, Leader, RefusesData, OfBlocks(blocks)),
-            Self::MakeRoom => plain(1, Write, Leader, RefusesData, Nobody),
-            Self::Consumers(report) => plain(1, Read, Leader, Refuses, One(report.session)),
+            Self::Accepted | Self::FilesFree => plain(Read, Any, RefusesData, Nobody),
+            Self::Policy(_) | Self::TieredPolicy(_) => plain(Read, Any, RefusesData, Nobody),
+            Self::Space { query, .. } if query.uses().is_some() => plain(Read, Any, RefusesData, Nobody),
+            Self::Space { .. } => plain(WholeRead, Any, RefusesData, Nobody),
+            Self::Past { .. } => plain(Read, Any, Refuses, Nobody),
+            Self::Flush(_) | Self::FlushBelow(..) => plain(Write, Leader, RefusesData, Nobody),
+            Self::Feed(_) | Self::FeedOfUsers(_) => plain(Read, Any, Refuses, Nobody),
+            Self::Abandon(blocks) => plain(Write, Leader, RefusesData, OfBlocks(blocks)),
+            Self::MakeRoom => plain(Write, Leader, RefusesData, Nobody),
+            Self::Consumers(report) => plain(Read, Leader, Refuses, One(report.session)),
 
             // The requests of operators.
-            Self::Status => plain(1, Read, Any, Serves, Nobody),
+            Self::Status => plain(Read, Any, Serves, Nobody),
             Self::Show(topic) => of_topic(topic),
             Self::Page(topic) => of_page(topic),
-            Self::Audit(_) => plain(7, Admin, Any, Refuses, Nobody),
-            Self::Check | Self::Progress | Self::Probe(_) => plain(1, Admin, Any, RefusesData, Nobody),
-            Self::Blocks { .. } | Self::Fates { .. } => plain(1, Admin, Any, RefusesData, Nobody),
+            Self::Audit(_) => plain(Admin, Any, Refuses, Nobody),
+            Self::Check | Self::Progress | Self::Probe(_) => plain(Admin, Any, RefusesData, Nobody),
+            Self::Blocks { .. } | Self::Fates { .. } => plain(Admin, Any, RefusesData, Nobody),
             Self::Dump(request) => of_dump(request),
             Self::Backup(request) => of_backup(request),
             Self::Restore(step) => of_restore(step),
-            Self::ExpectRestore => plain(1, Admin, Any, RefusesData, Nobody),
+            Self::ExpectRestore => plain(Admin, Any, RefusesData, Nobody),
             Self::Members(request) => of_members(request),
             Self::Machines(request) => of_machines(request),
             Self::Order(given) => of_storage(*given),
-            Self::SetTier(tier) => order(6, Leader, order_text::of_tier(tier)),
+            Self::SetTier(tier) => order(Leader, order_text::of_tier(tier)),
 
             // The requests of servers.
             Self::Register { .. }
+            | Self::RegisterFast { .. }
+            | Self::Configured { .. }
+            | Self::NoteOrder(..)
+            | Self::NoteOutcome(..)
             | Self::Heartbeat(_)
             | Self::Reclaimed { .. }
             | Self::Grace { .. }
-            | Self::Troubles { .. }
             | Self::Findings { .. }
             | Self::Report(_)
-            | Self::History(HistoryRequest::Sign { .. }) => plain(1, Server, Leader, RefusesData, Nobody),
+            | Self::History(HistoryRequest::Sign { .. }) => plain(Server, Leader, RefusesData, Nobody),
             Self::History(HistoryRequest::Look(_) | HistoryRequest::Published { .. })
             | Self::ReclaimList { .. }
             | Self::Replaced { .. }
-            | Self::Homes { .. } => plain(1, Server, Any, RefusesData, Nobody),
-            Self::RegisterFast { .. } | Self::Configured { .. } => {
-                plain(6, Server, Leader, RefusesData, Nobody)
-            }
-            Self::NoteOrder(..) => plain(7, Server, Leader, RefusesData, Nobody),
-            Self::NoteOutcome(..) => plain(8, Server, Leader, RefusesData, Nobody),
-            Self::Level => plain(1, Server, Any, Serves, Nobody),
+            | Self::Homes { .. } => plain(Server, Any, RefusesData, Nobody),
+            Self::Level => plain(Server, Any, Serves, Nobody),
 
             // These subjects have requests of several kinds of callers.
             Self::Rights(request) => of_rights(request),
             Self::Limits(request) => of_limits(request),
             Self::Background(request) => of_background(request),
             Self::Sites(request) => of_sites(request),
-        }
-    }
 
-    /// See [`RequestRow::level`].
-    #[must_use]
-    pub fn level(&self) -> Level {
-        self.describe().level
+            Self::Lease(unused) | Self::Troubles(unused) => match *unused {},
+        }
     }
 }
 
@@ -199,7 +183,8 @@ fn of_update(sent: &UpdateRequest) -> RequestRow<'_> {
     // An audit renews its mark all the time, which is no order.
     let is_order = matches!(need, Admin | Server) && !matches!(update, Update::Feed(_));
     let audit = is_order.then(|| update_text::of_update(update).into());
-    RequestRow { audit, ..plain(update.level().0, need, Leader, Refuses, sessions) }
+    let level = update.level().max(Level::SERVED);
+    RequestRow { level, audit, ..plain(need, Leader, Refuses, sessions) }
 }
 
 /// The reply has records, which may show files that a confined key must not see.
@@ -216,28 +201,28 @@ fn of_change(change: &ChangeRequest) -> RequestRow<'_> {
 fn of_query(query: &Query, reading: &Reading) -> RequestRow<'static> {
     // The map leads a caller from the tie-breaker to the other servers.
     let is_served = matches!(query, Query::Map { .. }) || *reading == Reading::Stale;
-    plain(1, Need::of_query(query), Any, if is_served { Serves } else { Refuses }, Nobody)
+    plain(Need::of_query(query), Any, if is_served { Serves } else { Refuses }, Nobody)
 }
 
 fn of_claims(request: &ClaimsRequest) -> RequestRow<'_> {
     match request {
-        ClaimsRequest::Watch(session) => plain(1, Read, Leader, Refuses, One(*session)),
-        ClaimsRequest::Recall(_) => plain(1, Read, Leader, Refuses, Nobody),
-        ClaimsRequest::End(claims) => plain(1, Write, Leader, Refuses, OfClaims(claims)),
+        ClaimsRequest::Watch(session) => plain(Read, Leader, Refuses, One(*session)),
+        ClaimsRequest::Recall(_) => plain(Read, Leader, Refuses, Nobody),
+        ClaimsRequest::End(claims) => plain(Write, Leader, Refuses, OfClaims(claims)),
     }
 }
 
 const fn of_delegation(request: &DelegationRequest) -> RequestRow<'_> {
     match request {
-        DelegationRequest::WritesBack => plain(1, WholeRead, Leader, Refuses, Nobody),
-        DelegationRequest::Records { session, .. } => plain(1, WholeWrite, Leader, Refuses, One(*session)),
+        DelegationRequest::WritesBack => plain(WholeRead, Leader, Refuses, Nobody),
+        DelegationRequest::Records { session, .. } => plain(WholeWrite, Leader, Refuses, One(*session)),
     }
 }
 
 const fn of_topic(topic: &Topic) -> RequestRow<'_> {
     match topic {
         Topic::Activity | Topic::History | Topic::Files { .. } | Topic::Usage { .. } => {
-            plain(1, WholeRead, Any, Serves, Nobody)
+            plain(WholeRead, Any, Serves, Nobody)
         }
     }
 }
@@ -250,94 +235,87 @@ const fn of_page(topic: &PageTopic) -> RequestRow<'_> {
         | PageTopic::Clients
         | PageTopic::Locks { .. }
         | PageTopic::Stop { .. }
-        | PageTopic::Lineage => plain(1, WholeRead, Any, Serves, Nobody),
-        PageTopic::Consumers => plain(1, Admin, Any, Serves, Nobody),
+        | PageTopic::Lineage => plain(WholeRead, Any, Serves, Nobody),
+        PageTopic::Consumers => plain(Admin, Any, Serves, Nobody),
     }
 }
 
 fn of_dump(request: &DumpRequest) -> RequestRow<'_> {
     match request {
-        DumpRequest::Begin => order(1, Any, "dump as_it_is=false"),
-        DumpRequest::BeginAsIs => order(1, Any, "dump as_it_is=true"),
-        DumpRequest::Block { .. } | DumpRequest::End { .. } => plain(1, Admin, Any, RefusesData, Nobody),
+        DumpRequest::Begin => order(Any, "dump as_it_is=false"),
+        DumpRequest::BeginAsIs => order(Any, "dump as_it_is=true"),
+        DumpRequest::Block { .. } | DumpRequest::End { .. } => plain(Admin, Any, RefusesData, Nobody),
     }
 }
 
 const fn of_backup(request: &BackupRequest) -> RequestRow<'_> {
     match request {
         // A caller's `Ended` is not forwarded, because only the server that made a dump may report its end.
-        BackupRequest::Written { .. } | BackupRequest::Ended { .. } => {
-            plain(1, Admin, Any, RefusesData, Nobody)
-        }
+        BackupRequest::Written { .. } | BackupRequest::Ended { .. } => plain(Admin, Any, RefusesData, Nobody),
     }
 }
 
 fn of_restore(step: &RestoreStep) -> RequestRow<'_> {
     match step {
-        RestoreStep::Begin { dump, .. } => {
-            order(1, Leader, format!("restore_begin cluster={}", dump.cluster))
-        }
-        RestoreStep::Part { .. } => plain(1, Admin, Leader, RefusesData, Nobody),
-        RestoreStep::End { .. } => order(1, Leader, "restore_end"),
+        RestoreStep::Begin { dump, .. } => order(Leader, format!("restore_begin cluster={}", dump.cluster)),
+        RestoreStep::Part { .. } => plain(Admin, Leader, RefusesData, Nobody),
+        RestoreStep::End { .. } => order(Leader, "restore_end"),
     }
 }
 
 fn of_members(request: &MembersRequest) -> RequestRow<'_> {
     match request {
         MembersRequest::Add { node, address } => {
-            order(1, Leader, format!("meta_add node={node} address={}", quoted(address)))
+            order(Leader, format!("meta_add node={node} address={}", quoted(address)))
         }
-        MembersRequest::Promote { node } => order(1, Leader, format!("meta_promote node={node}")),
-        MembersRequest::Remove { node } => order(1, Leader, format!("meta_remove node={node}")),
+        MembersRequest::Promote { node } => order(Leader, format!("meta_promote node={node}")),
+        MembersRequest::Remove { node } => order(Leader, format!("meta_remove node={node}")),
         MembersRequest::Replace { old, new } => {
-            order(1, Leader, format!("meta_replace node={old} successor={new}"))
+            order(Leader, format!("meta_replace node={old} successor={new}"))
         }
         MembersRequest::TransferLeader { from, to } => {
-            order(1, Leader, format!("leader_transfer from={from} to={}", list(*to)))
+            order(Leader, format!("leader_transfer from={from} to={}", list(*to)))
         }
-        MembersRequest::RaiseLevel => order(1, Leader, "upgrade"),
+        MembersRequest::RaiseLevel => order(Leader, "upgrade"),
     }
 }
 
 fn of_machines(request: &MachineRequest) -> RequestRow<'_> {
     match request {
         MachineRequest::Reserve { address, .. } => {
-            order(6, Leader, format!("node_reserve address={}", quoted(address)))
+            order(Leader, format!("node_reserve address={}", quoted(address)))
         }
         MachineRequest::Maintain { nodes, for_ms } => {
-            order(6, Leader, format!("maintenance nodes={} for_ms={}", list(nodes), list(*for_ms)))
+            order(Leader, format!("maintenance nodes={} for_ms={}", list(nodes), list(*for_ms)))
         }
-        MachineRequest::Retire(drains) => order(6, Leader, order_text::of_drains(drains)),
+        MachineRequest::Retire(drains) => order(Leader, order_text::of_drains(drains)),
     }
 }
 
 fn of_storage(given: Order) -> RequestRow<'static> {
     match given {
-        Order::Drain(node, drain) => order(3, Leader, order_text::of_drains(&[(node, drain)])),
-        Order::Keep(node) => order(3, Leader, format!("drain_cancel node={node}")),
+        Order::Drain(node, drain) => order(Leader, order_text::of_drains(&[(node, drain)])),
+        Order::Keep(node) => order(Leader, format!("drain_cancel node={node}")),
         Order::Policy { replica_count, durable_min } => {
-            order(3, Leader, format!("replicas_set {}", order_text::copies(replica_count, durable_min)))
+            order(Leader, format!("replicas_set {}", order_text::copies(replica_count, durable_min)))
         }
-        Order::Pause(job) => order(3, Leader, format!("workers_pause job={}", job.name())),
-        Order::Resume(job) => order(3, Leader, format!("workers_resume job={}", job.name())),
-        Order::Limit(rate) => order(3, Leader, format!("workers_limit rate={rate}")),
-        Order::Class(class) => order(3, Leader, format!("class_add class={}", quoted(class))),
-        Order::Files(files @ FilesOrder::Policy { new, .. }) if new.code_on_write().is_some() => {
-            order(5, Leader, order_text::of_files(files))
-        }
+        Order::Pause(job) => order(Leader, format!("workers_pause job={}", job.name())),
+        Order::Resume(job) => order(Leader, format!("workers_resume job={}", job.name())),
+        Order::Limit(rate) => order(Leader, format!("workers_limit rate={rate}")),
+        Order::Class(class) => order(Leader, format!("class_add class={}", quoted(class))),
         Order::Files(files @ (FilesOrder::Policy { .. } | FilesOrder::Dumping)) => {
-            order(3, Leader, order_text::of_files(files))
+            order(Leader, order_text::of_files(files))
         }
     }
 }
 
 fn of_rights(request: &RightsRequest) -> RequestRow<'_> {
     match request {
-        RightsRequest::Tokens(session) => plain(1, Read, Any, RefusesData, One(*session)),
-        RightsRequest::Revoked => plain(1, Read, Any, RefusesData, Nobody),
-        RightsRequest::Signing => plain(1, Server, Any, RefusesData, Nobody),
-        RightsRequest::Revoke(serial) => order(3, Leader, format!("key_revoke serial={serial}")),
-        RightsRequest::Replace(_) => order(3, Leader, "signing_key_replace"),
+        RightsRequest::Tokens(session) => plain(Read, Any, RefusesData, One(*session)),
+        RightsRequest::Revoked => plain(Read, Any, RefusesData, Nobody),
+        RightsRequest::Signing => plain(Server, Any, RefusesData, Nobody),
+        RightsRequest::Revoke(serial) => order(Leader, format!("key_revoke serial={serial}")),
+        RightsRequest::Replace(_) => order(Leader, "signing_key_replace"),
     }
 }
 
@@ -348,34 +326,34 @@ fn of_limits(request: &LimitsRequest) -> RequestRow<'_> {
                 LimitedKey::Key(serial) => format!("key_limit serial={serial}"),
                 LimitedKey::AccessKey(id) => format!("access_key_limit id={}", quoted(id)),
             };
-            order(8, Leader, format!("{name} bytes={} requests={}", list(limit.bytes), list(limit.requests)))
+            order(Leader, format!("{name} bytes={} requests={}", list(limit.bytes), list(limit.requests)))
         }
-        LimitsRequest::List => plain(8, Admin, Any, RefusesData, Nobody),
-        LimitsRequest::Draw(_) => plain(8, Read, Leader, Refuses, Nobody),
+        LimitsRequest::List => plain(Admin, Any, RefusesData, Nobody),
+        LimitsRequest::Draw(_) => plain(Read, Leader, Refuses, Nobody),
     }
 }
 
 fn of_background(request: &BackgroundRequest) -> RequestRow<'_> {
     match request {
         BackgroundRequest::Summaries { .. } | BackgroundRequest::IsRateAuto => {
-            plain(1, Server, Any, RefusesData, Nobody)
+            plain(Server, Any, RefusesData, Nobody)
         }
-        BackgroundRequest::SetRateAuto => order(6, Leader, "workers_limit rate=auto"),
-        BackgroundRequest::Packing => plain(1, Read, Any, RefusesData, Nobody),
-        BackgroundRequest::SetPacking(ms) => order(6, Leader, format!("packing_set after_ms={}", list(*ms))),
+        BackgroundRequest::SetRateAuto => order(Leader, "workers_limit rate=auto"),
+        BackgroundRequest::Packing => plain(Read, Any, RefusesData, Nobody),
+        BackgroundRequest::SetPacking(ms) => order(Leader, format!("packing_set after_ms={}", list(*ms))),
     }
 }
 
 fn of_sites(request: &SitesRequest) -> RequestRow<'_> {
     match request {
-        SitesRequest::Map { .. } => plain(1, Read, Any, Serves, Nobody),
-        SitesRequest::View => plain(1, Read, Leader, RefusesData, Nobody),
-        SitesRequest::Waive(waiver) => plain(7, Write, Leader, Refuses, One(waiver.session)),
+        SitesRequest::Map { .. } => plain(Read, Any, Serves, Nobody),
+        SitesRequest::View => plain(Read, Leader, RefusesData, Nobody),
+        SitesRequest::Waive(waiver) => plain(Write, Leader, Refuses, One(waiver.session)),
         // A conversion gives a waiver to the sessions of read-only keys too.
-        SitesRequest::Return(waiver) => plain(1, Read, Leader, RefusesData, One(waiver.session)),
+        SitesRequest::Return(waiver) => plain(Read, Leader, RefusesData, One(waiver.session)),
         SitesRequest::Order(given) => of_site_order(given),
-        SitesRequest::SetWithExceptions(plan) => order(7, Leader, order_text::of_plan(plan).in_one_site()),
-        SitesRequest::Exception(files) => order(7, Leader, order_text::of_files(*files).in_one_site()),
+        SitesRequest::SetWithExceptions(plan) => order(Leader, order_text::of_plan(plan).in_one_site()),
+        SitesRequest::Exception(files) => order(Leader, order_text::of_files(*files).in_one_site()),
     }
 }
 
@@ -383,16 +361,14 @@ fn of_site_order(given: &SiteOrder) -> RequestRow<'_> {
     use order_text::{place_word, site_word};
 
     match given {
-        SiteOrder::Set(plan) => order(7, Leader, order_text::of_plan(plan)),
+        SiteOrder::Set(plan) => order(Leader, order_text::of_plan(plan)),
         SiteOrder::Place { nodes, place } => {
-            order(7, Leader, format!("sites_place site={} nodes={}", place_word(*place), list(nodes)))
+            order(Leader, format!("sites_place site={} nodes={}", place_word(*place), list(nodes)))
         }
-        SiteOrder::Prefer(site) => {
-            order(7, Leader, format!("sites_prefer site={}", list(site.map(site_word))))
-        }
-        SiteOrder::Off => order(7, Leader, "sites_off"),
-        SiteOrder::TakeOver(site) => order(7, Leader, format!("sites_take_over site={}", site_word(*site))),
-        SiteOrder::GiveUp(site) => order(7, Leader, format!("sites_give_up site={}", site_word(*site))),
+        SiteOrder::Prefer(site) => order(Leader, format!("sites_prefer site={}", list(site.map(site_word)))),
+        SiteOrder::Off => order(Leader, "sites_off"),
+        SiteOrder::TakeOver(site) => order(Leader, format!("sites_take_over site={}", site_word(*site))),
+        SiteOrder::GiveUp(site) => order(Leader, format!("sites_give_up site={}", site_word(*site))),
     }
 }
 

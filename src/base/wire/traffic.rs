@@ -41,8 +41,8 @@ impl RequestKind {
     #[must_use]
     pub const fn of(frame: u16, request: &[u8]) -> Option<Self> {
         match (frame, request) {
-            // Query, Lease, Records.
-            (kind::META, [1 | 16 | 20, ..]) => Some(Self::Query),
+            // Query, Records.
+            (kind::META, [1 | 20, ..]) => Some(Self::Query),
             // Update, Change, Attributed.
             (kind::META, [0 | 22 | 53, ..]) => Some(Self::Update),
             (kind::LEASED, _) => Some(Self::Query),

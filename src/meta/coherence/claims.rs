@@ -29,12 +29,10 @@ use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard, oneshot};
 use super::clean_writers::{CleanWriters, Idle};
 use super::overdue_recalls::OverdueRecalls;
 use super::silent_writers::SilentWriters;
-use crate::namespace::clients::sessions_of_kind;
 use crate::namespace::{self, Op};
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
-use crate::types::sessions::SessionKind;
 use crate::types::snapshots::Flush;
 use crate::types::{Claim, ClaimKind, InodeId, ROOT_INODE, RangeClaim, SessionId, Update};
 use crate::updates::proposer::Proposer;
@@ -215,10 +213,7 @@ impl Claims {
         let is_of_round = |answer: &&Claim| answer.number == Claim::of_flush(answer.session, round).number;
         let mut idle = Idle::new();
         if flush.wait_count == 0 {
-            flush.failed =
-                self.reader.read(|view, _| sessions_of_kind(view, SessionKind::MountWithoutFlush))?;
             flush.waiting = writers.clone();
-            flush.waiting.retain(|session, _| !flush.failed.contains_key(session));
             idle = self.reader.read(|view, _| self.clean_writers.skip(view, &mut flush.waiting))?;
             // A request that is sent again finds answers that are older than this look.
             let flushed = self.flushed.lock();

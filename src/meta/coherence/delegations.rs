@@ -2,9 +2,8 @@
 //! of its changes later. The server gives holders the records of their inodes, and recalls these inodes for
 //! other clients.
 //!
-//! A delegation is recalled like a claim (`claims`). If a query reads a delegated inode, most clients recall
-//! the delegation themselves. The server does the recalls for all updates, and for the queries of older
-//! clients.
+//! A delegation is recalled like a claim (`claims`). If a query reads a delegated inode, the client recalls
+//! the delegation itself. The server does the recalls for all updates.
 //! Holds: an answer that rests on a delegated inode names the delegation, and comes without a lease.
 //! (Decision 0031.)
 

@@ -9,16 +9,14 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::runner::{NextStep, Worker};
 use super::status_board::JobLine;
 use super::stopwatch::Stopwatch;
 use crate::dumps::grace;
-use crate::namespace::{BackupStep, Backups, Completed, Op, releasable, versions_piece_ms};
+use crate::namespace::{BackupStep, Backups, Op, releasable, versions_piece_ms};
 use crate::reads::reader::StateReader;
 use crate::runtime;
-use crate::types::{FilesOrder, Level, RewriteStep, Timestamp};
+use crate::types::{Level, RewriteStep, Timestamp};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 
@@ -34,31 +32,23 @@ pub(crate) struct Retention {
     reader: Arc<StateReader>,
     proposer: Proposer,
     grace_ms: u64,
-    /// The completed dumps that this server has heard of. Below format level 4, the state does not have them.
-    completed: Mutex<Completed>,
 }
 
 impl Retention {
     pub(crate) fn new(reader: Arc<StateReader>, proposer: Proposer, grace_ms: u64) -> Self {
-        Self { reader, proposer, grace_ms, completed: Mutex::default() }
+        Self { reader, proposer, grace_ms }
     }
 
     /// Records the end of the dump whose newest command has the time `dump`. Fails if that dump may have lost
     /// blocks already.
     pub(crate) async fn dump_ended(&self, dump: Timestamp, is_complete: bool) -> Result<(), RpcError> {
         let stored = self.reader.read(|view, _| Backups::read(view))?.unwrap_or_default().completed;
-        if dump < stored.before.max(self.completed.lock().before) {
+        if dump < stored.before {
             return Err(RpcError::Refused { reason: "two newer dumps were completed meanwhile".into() });
         }
-        let level = self.reader.level()?;
-        if level >= Level::SAFEGUARDS {
+        // A cluster may be dumped before it migrates. Below this level, its log cannot record that.
+        if self.reader.level()? >= Level::SAFEGUARDS {
             self.proposer.commit(Op::Backup(BackupStep::DumpEnded { dump, is_complete })).await?;
-        } else if level >= Level::POLICIES && is_complete {
-            // The dump may refer to blocks that were published after it began, so note the blocks again.
-            self.proposer.commit(Op::Rewrite(RewriteStep::Order(FilesOrder::Dumping))).await?;
-        }
-        if is_complete {
-            self.completed.lock().add(dump);
         }
         Ok(())
     }
@@ -71,10 +61,9 @@ impl Retention {
     /// Returns true if more blocks may be due at once.
     async fn round(&self, watch: &mut Stopwatch) -> Result<bool, RpcError> {
         let now = runtime::wall_clock();
-        let completed = *self.completed.lock();
         let (counts, grace, until) = self.reader.read(|view, _| {
             let grace = grace::current(view, self.grace_ms)?;
-            Ok((Backups::read(view)?.is_some(), grace, releasable(view, now, completed)?))
+            Ok((Backups::read(view)?.is_some(), grace, releasable(view, now)?))
         })?;
         let piece_ms = grace.map_or(PIECE_MS, |_| PIECE_MS.min(self.grace_ms / GRACE_PIECES));
         let for_versions = self.reader.read(|view, _| versions_piece_ms(view, piece_ms, watch.is_new))?;
@@ -83,10 +72,10 @@ impl Retention {
         }
         let op = match (until, grace) {
             (Some(until), None) => Op::Rewrite(RewriteStep::Release(until)),
-            (Some(until), Some(grace)) if self.reader.level()? >= Level::SAFEGUARDS => {
+            (Some(until), Some(grace)) => {
                 Op::Backup(BackupStep::ForgetRetained { until, below: grace.below })
             }
-            _ => return Ok(false),
+            (None, _) => return Ok(false),
         };
         self.proposer.commit(op).await.map(|()| true)
     }

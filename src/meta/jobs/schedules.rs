@@ -15,7 +15,7 @@ use crate::namespace::{self, Op, Touched, snapshots};
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, SnapshotStep};
-use crate::types::{FsError, InodeId, Level, Timestamp};
+use crate::types::{FsError, InodeId, Timestamp};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 use crate::wire::message::Recall;
@@ -25,9 +25,6 @@ use crate::wire::status::WorkStatus;
 const PAUSE: Duration = Duration::from_millis(500);
 /// After a step in the background, the log is left to clients for so many times as long as the step took.
 const REST: u32 = 3;
-/// How long a mount may keep bytes without a claim after an upgrade. The mount asks for claims again 5 s
-/// after a refusal, and publishes bytes that are 5 s old.
-const UNCLAIMED_MAX: Duration = Duration::from_secs(12);
 /// Time until a refused snapshot is tried again. Each attempt makes all mounts store their changes.
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -40,33 +37,14 @@ pub(crate) struct Parts<'a> {
 }
 
 /// Frees what removed snapshots kept, and crawls the names.
-///
-/// At level 2, mounts write without claims, so the leader cannot ask for their buffered bytes. Snapshots wait
-/// for the crawl of names, and the crawl waits here until the mounts have published those bytes.
-pub(crate) struct Chores<'a> {
-    parts: Parts<'a>,
-    has_unclaimed_writes: bool,
-}
-
-impl<'a> Chores<'a> {
-    pub(crate) const fn new(parts: Parts<'a>) -> Self {
-        Self { parts, has_unclaimed_writes: false }
-    }
-}
+pub(crate) struct Chores<'a>(pub(crate) Parts<'a>);
 
 impl Worker for Chores<'_> {
     const NAME: &'static str = "snapshots";
     const PAUSE: Duration = PAUSE;
 
     async fn step(&mut self, _: &JobLine) -> Result<NextStep, RpcError> {
-        let Parts { reader, proposer, .. } = self.parts;
-        if reader.read(|view, _| namespace::level(view))?.0 == Level::PACKED {
-            self.has_unclaimed_writes = true;
-            return Ok(NextStep::IDLE);
-        }
-        if std::mem::take(&mut self.has_unclaimed_writes) {
-            return Ok(NextStep::MORE.after(UNCLAIMED_MAX));
-        }
+        let Parts { reader, proposer, .. } = self.0;
         let Some(step) = reader.read(|view, _| snapshots::chore(view))? else { return Ok(NextStep::IDLE) };
         let began = runtime::now();
         proposer.commit(Op::Snapshots(step)).await?;

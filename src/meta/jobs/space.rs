@@ -17,9 +17,9 @@ use crate::namespace::{self, Op, ShortGroups, TrashUsage, is_being_freed, trash_
 use crate::peer_health::PeerHealth;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
+use crate::types::InodeId;
 use crate::types::pending::PendingStep;
-use crate::types::space::{Amount, SpaceStep, TrashTotals};
-use crate::types::{InodeId, Level};
+use crate::types::space::{SpaceStep, TrashTotals};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 
@@ -90,12 +90,11 @@ impl SpaceKeeper {
         let now = runtime::now();
         let want = if seen.trash.inodes > 0 {
             let layout = self.reader.map()?.layout;
-            let level = self.reader.level()?;
             // The map's figures of free space are as old as its epoch.
             let nodes = self.reader.read(|view, _| namespace::tiers::standard_nodes(view))?;
             let used = self.reader.read(|view, _| namespace::superblock(view))?.map_or(0, |all| all.used);
             let disks = DiskFullness::of(nodes, layout, self.reader.sites()?.as_deref(), used, is_full);
-            shortage.want(now, &seen.trash, disks, level >= Level::ACCOUNTS)
+            shortage.want(now, &seen.trash, disks)
         } else {
             *shortage = DiskShortage::default();
             None
@@ -113,7 +112,7 @@ impl SpaceKeeper {
             let nodes = self.reader.read(|view, _| namespace::tiers::standard_nodes(view))?;
             let map = self.reader.map()?;
             let short = ShortGroups::of(&map, &nodes, shortage.goal(want));
-            let last = self.give_way(seen.trash, want, &short).await?;
+            let last = self.give_way(want, &short).await?;
             // If nothing has gone ahead of time, a real shortage must not wait.
             let pause =
                 if last.is_none() && want.bytes == 0 && want.inodes == 0 { REPORTING } else { SETTLING };
@@ -123,7 +122,6 @@ impl SpaceKeeper {
             return Ok(true);
         } else if let (Some(&keep_ms), false) = (self.first_trash.get(), seen.had_trash)
             && !seen.is_counting
-            && self.reader.level()? >= Level::SAFEGUARDS
             // Until a data server has joined, the cluster stays empty, so that a dump can be restored.
             && !self.reader.map()?.data.is_empty()
         {
@@ -138,7 +136,6 @@ impl SpaceKeeper {
     async fn begin_packing(&self) -> Result<(), RpcError> {
         if let Some(&after_ms) = self.first_packing.get()
             && self.reader.read(|view, _| namespace::pending::takes_first_packing(view))?
-            && self.reader.level()? >= Level::PACKS
             && !self.reader.map()?.data.is_empty()
         {
             self.proposer.commit(Op::Pending(PendingStep::FirstPacking(after_ms))).await?;
@@ -147,34 +144,13 @@ impl SpaceKeeper {
     }
 
     /// Returns the last inode that has gone, if the leader has chosen the items.
-    async fn give_way(
-        &self,
-        mut trash: TrashTotals,
-        want: Want,
-        short: &ShortGroups,
-    ) -> Result<Option<InodeId>, RpcError> {
+    async fn give_way(&self, want: Want, short: &ShortGroups) -> Result<Option<InodeId>, RpcError> {
         let mut census = Census::default();
         let mut cursor = Some(None);
         while let Some(after) = cursor {
             let (page, next) = self.trash_usage(short, after).await?;
             page.iter().for_each(|usage| census.count(usage));
             cursor = next.map(Some);
-        }
-        if self.reader.level()? < Level::ACCOUNTS {
-            // At this level, the items go in the order in which they expire.
-            let bytes = trash.bytes.saturating_sub(want.bytes.min(census.bytes()));
-            let rest = Amount { bytes, inodes: trash.inodes.saturating_sub(want.inodes) };
-            while trash.inodes > 0 && (trash.bytes > rest.bytes || trash.inodes > rest.inodes) {
-                logs::warn!(
-                    bytes = trash.bytes,
-                    inodes = trash.inodes,
-                    ?rest,
-                    "space is short: the trash gives way"
-                );
-                self.commit(SpaceStep::GiveWay(rest)).await?;
-                trash = self.look()?.trash;
-            }
-            return Ok(None);
         }
         census.apportion(want);
         let mut last = None;

@@ -84,22 +84,15 @@ pub(super) struct DiskShortage {
 }
 
 impl DiskShortage {
-    /// `knows_failed_disks` is false while a data server may call a failed disk full. Nobody knows how many
-    /// inodes must go from full metadata disks, so half of them go each time.
-    pub(super) fn want(
-        &mut self,
-        now: Instant,
-        trash: &TrashTotals,
-        disks: DiskFullness,
-        knows_failed_disks: bool,
-    ) -> Option<Want> {
+    /// Nobody knows how many inodes must go from full metadata disks, so half of them go each time.
+    pub(super) fn want(&mut self, now: Instant, trash: &TrashTotals, disks: DiskFullness) -> Option<Want> {
         let written = self.written(now, disks);
         let has_lasted = |since: &mut Option<Instant>, is_short: bool| {
             *since = is_short.then_some(since.unwrap_or(now));
             since.is_some_and(|since| now >= since + PATIENCE)
         };
         let short = disks.total / if disks.is_away { SHORT_PARTS_IN_OUTAGE } else { SHORT_PARTS };
-        let is_short = if knows_failed_disks { disks.free } else { disks.writable } < short;
+        let is_short = disks.free < short;
         let is_urgent = disks.writable < short && !disks.is_away;
         let mut want = Want::default();
         if (has_lasted(&mut self.data_since, is_short) || is_urgent) && trash.bytes > 0 {
@@ -160,11 +153,6 @@ impl Census {
         }
     }
 
-    /// The bytes that the whole trash would free.
-    pub(super) fn bytes(&self) -> u64 {
-        self.users.values().fold(0, |sum, [bytes, _]| sum.saturating_add(*bytes))
-    }
-
     /// Decides how much each user gives up.
     pub(super) fn apportion(&mut self, want: Want) {
         let bytes = self.ceiling(0, want.bytes).min(self.ceiling(0, want.early_bytes).max(want.spared));
@@ -222,7 +210,7 @@ mod tests {
             let is_metadata_full = failed.contains("full");
             let used = if failed == "filled" { 0 } else { 1_000 - u128::from(writable) };
             let disks = DiskFullness { total: 1_000, free, writable, used, is_away, is_metadata_full };
-            let want = shortage.want(began + Duration::from_secs(secs), &trash, disks, failed != "old");
+            let want = shortage.want(began + Duration::from_secs(secs), &trash, disks);
             want.map(|want| (want.bytes, want.early_bytes, want.inodes))
         };
         looks.iter().map(look).collect()
@@ -243,7 +231,6 @@ mod tests {
             wants(&[(0, 0, 600, ""), (299, 0, 600, ""), (300, 0, 600, "")]),
             [None, None, Some((100, 0, 0))]
         );
-        assert_eq!(wants(&[(0, 0, 600, "old"), (999, 0, 600, "old")]), [None, None]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::namespace::{self, View, ViewError};
 use crate::placement;
-use crate::types::{ClusterMap, Group, Level, StorageClass};
+use crate::types::{ClusterMap, Group, StorageClass};
 
 #[derive(Default)]
 pub(super) struct MapTable {
@@ -41,9 +41,7 @@ impl MapTable {
             placement::trim_lack(&map, sites.as_ref(), strictest, &mut lacking);
         }
         // Reuse needs the sizes of the groups, so it is left to `jobs/recovery`.
-        if !placement::forms_at_once(&map, sites.as_ref(), &lacking)
-            && namespace::level(view)?.0 >= Level::RECOVERY
-        {
+        if !placement::forms_at_once(&map, sites.as_ref(), &lacking) {
             lacking.clear();
         }
         self.known = epoch.map(|_| (map.clone(), lacking));

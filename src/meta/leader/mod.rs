@@ -32,7 +32,7 @@ use crate::namespace::{self, BackupStep, Op, View, ViewError};
 use crate::runtime::{self, Instant};
 use crate::types::sessions::{ClientInfo, SessionStep};
 use crate::types::{
-    BlockId, ClusterMap, FsError, InodeId, Level, NodeId, NodeReport, NodeSpec, SessionId, Timestamp,
+    BlockId, ClusterMap, FsError, InodeId, NodeId, NodeReport, NodeSpec, SessionId, Timestamp,
 };
 use crate::wire::health::Finding;
 use crate::wire::message::Kept;
@@ -294,14 +294,12 @@ impl Leader {
 
         let expired = tables.sessions.expired(view, PAGE, now)?;
         self.session_count.store(tables.sessions.alive().len(), Ordering::Relaxed);
-        let level = namespace::level(view)?.0;
-        if level >= Level::LAPSES {
-            ops.extend(tables.lapsed.follow(view, tables.sessions.alive(), clock)?.map(Op::Sessions));
-            for session in &expired {
-                let until = tables.sessions.active_until(*session);
-                let orphans = tables.orphans.undenied(*session, until, ClientInfo::FILES_MAX);
-                ops.push(Op::Sessions(tables.lapsed.lapse(view, *session, orphans)?));
-            }
+
+        ops.extend(tables.lapsed.follow(view, tables.sessions.alive(), clock)?.map(Op::Sessions));
+        for session in &expired {
+            let until = tables.sessions.active_until(*session);
+            let orphans = tables.orphans.undenied(*session, until, ClientInfo::FILES_MAX);
+            ops.push(Op::Sessions(tables.lapsed.lapse(view, *session, orphans)?));
         }
         tables.sessions.keep_departed(|session| tables.lapsed.has(session));
         let mut won = clients::contests(view, PAGE)?;
@@ -309,9 +307,6 @@ impl Leader {
         won.dedup_by_key(|contest| contest.lock.inode);
         ops.extend(won.iter().map(|contest| Op::Sessions(SessionStep::Tested(contest.lock))));
         tables.is_busy = !expired.is_empty() || !won.is_empty();
-        if !expired.is_empty() && level < Level::LAPSES {
-            ops.push(Op::ExpireSessions(expired));
-        }
 
         ops.extend(tables.nodes.decide(map, self.times, now));
         let groups = tables.map.lacking();
@@ -333,7 +328,7 @@ impl Leader {
         ops.extend(free.chunks(orphans::FREED_MAX).map(|some| Op::FreeOrphans(some.to_vec())));
         tables.is_busy |= tables.orphans.is_busy();
         let restored = orphans::restored(&page, kept_below);
-        if !restored.is_empty() && level >= Level::SAFEGUARDS {
+        if !restored.is_empty() {
             ops.push(Op::Backup(BackupStep::ForgetOrphans(restored)));
         }
 

@@ -25,7 +25,6 @@ use super::network::RECONNECT_MAX;
 use super::types::{Vote, log_index};
 use super::{Consensus, RaftConfig};
 use crate::StoreError;
-use crate::net::Capabilities;
 use crate::runtime::{self, Instant};
 use crate::types::{LogIndex, NodeId};
 use crate::wire::RpcError;
@@ -212,8 +211,6 @@ impl Consensus {
         let began = runtime::now();
         let answer = match self.ask_history(node, patience).await {
             Ok(answer) => Some(answer.conflict.or_else(|| self.contradiction(&answer.history))),
-            // Releases 0.1 and 0.2 do not know the question.
-            Err(error) if Capabilities::is_lacking(&error) => Some(None),
             Err(error) => {
                 logs::debug!(%node, %error, "a metadata server does not tell its history");
                 None

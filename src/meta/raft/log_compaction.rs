@@ -11,7 +11,7 @@
 //! before it builds a snapshot, and the status shows the room.
 //!
 //! Holds: a log longer than [`super::RaftConfig::log_len_max`] is cut as far as a snapshot covers it; if no
-//! snapshot covers any entry of that log, a snapshot is built. Checkpoints are cheap, so with them the log is
+//! snapshot covers any entry of that log, a snapshot is built. Checkpoints are cheap, so the log is usually
 //! kept much shorter: a start reads all of it.
 
 use std::collections::VecDeque;
@@ -39,10 +39,8 @@ const SNAPSHOT_PACE: u64 = 1 << 20;
 /// `SEGMENT_LEN_MIN` bytes.
 const SEGMENTS: u64 = 64;
 const SEGMENT_LEN_MIN: u32 = 256 << 10;
-/// However small the state is, its log may have this many bytes.
-const LEN_USEFUL_MIN: u64 = 256 << 20;
 
-/// With checkpoints: after how many bytes of log one is built, and how many bytes stay for followers.
+/// After how many bytes of log a checkpoint is built, and how many bytes stay for followers.
 const CHECKPOINT_LEN: u64 = 64 << 20;
 const KEPT_LEN: u64 = 64 << 20;
 /// Inline writes fill `KEPT_LEN` sooner than a follower restarts, so the entries of this time stay too, up to
@@ -82,16 +80,10 @@ enum Cut {
     Snapshot,
 }
 
-/// Decides how to shorten a log of `len` bytes. `snapshot` is the last index in the newest snapshot, and
+/// Decides how to shorten a log that is too long. `snapshot` is the last index in the newest snapshot, and
 /// `purged` the last index that was purged from the log.
-const fn cut(len: u64, len_max: u64, snapshot: u64, purged: u64) -> Cut {
-    if len <= len_max {
-        Cut::Nothing
-    } else if snapshot > purged {
-        Cut::Purge(snapshot)
-    } else {
-        Cut::Snapshot
-    }
+const fn cut_all(snapshot: u64, purged: u64) -> Cut {
+    if snapshot > purged { Cut::Purge(snapshot) } else { Cut::Snapshot }
 }
 
 /// How many bytes the log may have. On a small disk, the limit is an eighth of the disk. On a nearly full
@@ -106,12 +98,6 @@ fn len_max(config: &RaftConfig, room: Option<Room>, is_low: bool) -> u64 {
         Some(room) => config.log_len_max.min(room.total / 8).max(least),
         None => config.log_len_max,
     }
-}
-
-/// A log above this length, which is two and a half snapshots, costs more than it saves: each start verifies
-/// it, and a follower replays it more slowly than it installs a snapshot.
-fn len_useful(room: Option<Room>) -> u64 {
-    room.map_or(u64::MAX, |room| room.needed.max(LEN_USEFUL_MIN))
 }
 
 impl Consensus {
@@ -129,11 +115,6 @@ impl Consensus {
     /// Times flushes on the disk of the log.
     pub(crate) async fn time_flushes(&self) -> crate::wire::probe::Probed {
         self.shared.log.time_flushes().await
-    }
-
-    /// Call this once the directory is closed to programs that cannot read reused segments of the log.
-    pub(crate) fn allow_log_reuse(&self) {
-        self.shared.log.allow_reuse();
     }
 
     /// Tells this node the sum of the reserves of all metadata servers that share its disk, in bytes.
@@ -162,7 +143,7 @@ impl Consensus {
         }
     }
 
-    /// Decides how to keep a log short whose snapshots are checkpoints.
+    /// Decides how to keep a log short that is within its limit.
     fn cut_early(&self, looks: &mut Looks, snapshot: u64, purged: u64, applied: u64) -> Cut {
         let log = &self.shared.log;
         if log.len_after(looks.grown.1) >= REST_LEN {
@@ -246,10 +227,10 @@ impl Consensus {
         shared.network.snapshot_sends.hurry(len / 2 > len_max);
         let pause = Duration::from_secs(room.map_or(0, |room| room.needed / SNAPSHOT_PACE)).min(SNAPSHOT_LOW);
         let is_due = is_low && applied > snapshot && looks.asked.elapsed() > pause;
-        let cut = match shared.machine.has_checkpoints() {
-            Ok(true) if len <= len_max => self.cut_early(looks, snapshot, purged, applied),
-            // A state that cannot be read ends the server.
-            _ => cut(len, len_max.min(len_useful(room)), snapshot, purged),
+        let cut = if len <= len_max {
+            self.cut_early(looks, snapshot, purged, applied)
+        } else {
+            cut_all(snapshot, purged)
         };
         let done = match cut {
             Cut::Nothing if !is_due => return,
@@ -277,16 +258,9 @@ mod tests {
 
     #[test]
     fn a_long_log_is_purged_up_to_the_newest_snapshot() {
-        assert_eq!(cut(100, 100, 9, 0), Cut::Nothing);
-        assert_eq!(cut(101, 100, 9, 0), Cut::Purge(9));
-        assert_eq!(cut(101, 100, 9, 9), Cut::Snapshot);
-        assert_eq!(cut(101, 100, 0, 0), Cut::Snapshot, "there is none yet");
-    }
-
-    #[test]
-    fn the_log_grows_with_the_state() {
-        let room = |needed| Some(Room { total: 1 << 40, free: 1 << 39, needed, reserve: needed, disk: 0 });
-        assert_eq!([room(1), room(1 << 30), None].map(len_useful), [LEN_USEFUL_MIN, 1 << 30, u64::MAX]);
+        assert_eq!(cut_all(9, 0), Cut::Purge(9));
+        assert_eq!(cut_all(9, 9), Cut::Snapshot);
+        assert_eq!(cut_all(0, 0), Cut::Snapshot, "there is none yet");
     }
 
     /// Segments are small compared with the disk. The segment that is being written is never cut off, so a

@@ -16,7 +16,7 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 
 use super::log::Log;
-use super::snapshot_repair::{choose_mirrors, current_or_new};
+use super::snapshot_repair::{choose_duplicates, current_or_new};
 use super::snapshot_sends::SnapshotSends;
 use super::state_hashes::{STEP, StateHashes};
 use super::store::entry_id;
@@ -257,7 +257,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             drop(has_room.await.map_err(|_| io::Error::other("this server stops"))?);
             began = runtime::now();
             let machine = self.machine.clone();
-            let build = move || choose_mirrors(&*machine).and_then(|()| machine.build_snapshot());
+            let build = move || choose_duplicates(&*machine).and_then(|()| machine.build_snapshot());
             match runtime::blocking("build snapshot", build).await {
                 Err(error) if error.is_full => {
                     logs::warn!(%error, "the disk has filled up meanwhile: the snapshot is built again when there is room");

@@ -210,8 +210,6 @@ struct Shared {
     state_hashes: StateHashes,
     comparisons: Comparisons,
     round_trips: RoundTrips,
-    /// True once the format level of the directory allows mirrors of the log.
-    may_mirror_log: AtomicBool,
     /// Set while a lost snapshot cannot be replaced.
     snapshot_trouble: Mutex<Option<Finding>>,
     leader: watch::Sender<Option<Leader>>,
@@ -495,22 +493,13 @@ impl Consensus {
             .chain(snapshot)
             .chain(disk)
             .chain(links)
-            .chain(self.log_mirror_trouble())
+            .chain(self.log_duplicate_trouble())
             .collect()
     }
 
     /// From now on, this node connects only to peers of this cluster.
     pub fn set_cluster(&self, cluster: ClusterId) {
         self.shared.network.set_cluster(cluster);
-    }
-
-    /// From now on, log files are preallocated with zeros. Programs older than
-    /// [`crate::types::Level::PACKED`] cannot read such files.
-    ///
-    /// # Errors
-    /// The log has failed or is closed.
-    pub fn room_ahead(&self) -> std::io::Result<()> {
-        self.shared.log.room_ahead()
     }
 
     /// Stops consensus. Returns when the log is closed. Proposals under way fail with

@@ -342,11 +342,11 @@ impl Follower {
             _ => {}
         }
         let reply = reply.map_err(failed)?;
-        // Note the time before openraft counts the acknowledgement. Releases 0.1 and 0.2 name none.
-        let millis = reply.payload.first_chunk().map(|bytes| u32::from_le_bytes(*bytes));
-        let named =
-            millis.map_or(Timers::default().election_max, |millis| Duration::from_millis(millis.into()));
-        self.election_times.lock().insert(self.node, named);
+        // Note the time before openraft counts the acknowledgement.
+        if let Some(bytes) = reply.payload.first_chunk() {
+            let named = Duration::from_millis(u32::from_le_bytes(*bytes).into());
+            self.election_times.lock().insert(self.node, named);
+        }
         let answer: Answer =
             unpack::<Appended>(&reply.meta).and_then(|answer| answer.result(prev, last)).map_err(failed);
         if last != prev && matches!(answer, Ok(Ok(_))) {

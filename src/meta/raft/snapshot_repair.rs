@@ -1,10 +1,9 @@
-//! Replaces a snapshot that is damaged, unreadable or gone, and decides which files have mirrors.
+//! Replaces a snapshot that is damaged, unreadable or gone, and decides which files have duplicates.
 //!
 //! Without a snapshot that reaches the log, the view is the only copy of the state, and a power cut destroys
 //! the view. Holds: a new snapshot is built as soon as the loss is known; while that fails, the status says
 //! so. Not here: the regular snapshots, which openraft and `log_compaction` ask for.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Consensus;
@@ -21,13 +20,13 @@ const READ_AGAIN: Duration = Duration::from_hours(1);
 
 /// A server that has lost its log does not vote. Unless the others are a majority without it, no leader
 /// could replace a damaged file, so the server must keep a second copy.
-const fn needs_mirrors(voter_count: usize) -> bool {
+const fn needs_duplicates(voter_count: usize) -> bool {
     matches!(voter_count, 1 | 2)
 }
 
-pub(super) fn choose_mirrors(machine: &dyn Machine) -> Result<(), StoreError> {
+pub(super) fn choose_duplicates(machine: &dyn Machine) -> Result<(), StoreError> {
     let (_, members) = read_position(&machine.position())?;
-    machine.set_mirrored(needs_mirrors(members.voter_ids().count()));
+    machine.set_duplicated(needs_duplicates(members.voter_ids().count()));
     Ok(())
 }
 
@@ -41,7 +40,7 @@ fn is_covered(machine: &dyn Machine, purged: LogIndex, reads: bool) -> Result<bo
 }
 
 fn renew(machine: &dyn Machine, purged: LogIndex, reads: bool) -> Result<(), StoreError> {
-    choose_mirrors(machine)?;
+    choose_duplicates(machine)?;
     // A state that is behind the log is about to be replaced, and an empty one has nothing to save.
     if machine.position().index < purged.max(LogIndex(1)) {
         return Ok(());
@@ -76,22 +75,14 @@ pub(super) fn current_or_new(
 }
 
 impl Consensus {
-    /// Call this once the directory is closed to programs that would leave the mirrors of the log behind.
-    pub(crate) fn allow_log_mirrors(&self) {
-        self.shared.may_mirror_log.store(true, Ordering::Relaxed);
-        self.choose_log_mirrors();
-    }
-
-    fn has_room_for_log_mirrors(&self) -> bool {
+    fn has_room_for_log_duplicates(&self) -> bool {
         self.room().is_none_or(|room| room.free >= room.reserve.saturating_add(self.shared.log.len()))
     }
 
-    /// Reports a log that needs mirrors, and has none for lack of space.
-    pub(super) fn log_mirror_trouble(&self) -> Option<Finding> {
-        let is_single = self.shared.may_mirror_log.load(Ordering::Relaxed)
-            && needs_mirrors(self.members().voters.len())
-            && !self.shared.log.is_mirrored();
-        (is_single && !self.has_room_for_log_mirrors()).then(|| {
+    /// Reports a log that needs duplicates, and has none for lack of space.
+    pub(super) fn log_duplicate_trouble(&self) -> Option<Finding> {
+        let is_single = needs_duplicates(self.members().voters.len()) && !self.shared.log.is_duplicated();
+        (is_single && !self.has_room_for_log_duplicates()).then(|| {
             Finding::new(
                 HealthCode::MetaDiskLow,
                 format!("metadata server {} has no room for a second copy of its raft log", self.node()),
@@ -102,16 +93,17 @@ impl Consensus {
         })
     }
 
-    fn choose_log_mirrors(&self) {
+    fn choose_log_duplicates(&self) {
         static FAILURES: Failures = Failures::new();
         let log = &self.shared.log;
         let voter_count = self.members().voters.len();
-        let is_needed = needs_mirrors(voter_count);
-        if !self.shared.may_mirror_log.load(Ordering::Relaxed) || is_needed == log.is_mirrored() {
+        let is_needed = needs_duplicates(voter_count);
+        // A server without voters does not know its cluster yet.
+        if voter_count == 0 || is_needed == log.is_duplicated() {
             return;
         }
-        if !is_needed || self.has_room_for_log_mirrors() {
-            log.set_mirrored(is_needed);
+        if !is_needed || self.has_room_for_log_duplicates() {
+            log.set_duplicated(is_needed);
         } else if FAILURES.failed("no room").is_some() {
             logs::warn!(
                 "there are fewer than three voters, and no room for a second copy of the raft log: \
@@ -148,6 +140,7 @@ impl Consensus {
     pub(super) async fn watch_snapshot(self) {
         let mut read = runtime::now();
         let failures = Failures::new();
+        self.choose_log_duplicates();
         loop {
             runtime::sleep(LOOK).await;
             let reads = read.elapsed() >= READ_AGAIN;
@@ -156,7 +149,7 @@ impl Consensus {
                 read = runtime::now();
                 self.shared.log.verify_soon();
             }
-            self.choose_log_mirrors();
+            self.choose_log_duplicates();
             self.shared.fetches.forget_idle(self.timers().snapshot);
             let machine = self.shared.machine.clone();
             if let Err(error) = runtime::blocking("tend state", move || machine.tend()).await

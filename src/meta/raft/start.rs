@@ -131,7 +131,6 @@ impl Consensus {
             state_hashes: StateHashes::default(),
             comparisons: Comparisons::default(),
             round_trips: RoundTrips::default(),
-            may_mirror_log: false.into(),
             snapshot_trouble: Mutex::default(),
             leader: watch::Sender::new(None),
             failure: watch::Sender::new(None),
@@ -198,16 +197,13 @@ impl Consensus {
     }
 
     /// Fetches the state from a peer if it ends before the log begins, as after damage to a table.
-    ///
-    /// Where the peers are too old for that, this server forgets its log, and gets a snapshot from the
-    /// leader like a server whose disk was replaced. Unlike such a server, it still knows how it has voted.
-    async fn close_gap(&self, standing: MemberStanding) -> Result<MemberStanding, StoreError> {
+    async fn close_gap(&self) -> Result<(), StoreError> {
         let machine = self.shared.machine.clone();
         let log = &self.shared.log;
         let purged = log.hard().purged;
         let position = machine.position();
         if read_position(&position)?.0.map(store::entry_id) >= purged {
-            return Ok(standing);
+            return Ok(());
         }
         // The state may be behind only because it is empty. openraft then installs the newest snapshot, so
         // check whether that snapshot reaches the log.
@@ -215,7 +211,7 @@ impl Consensus {
         let position = snapshot.map_or(position, |snapshot| snapshot.position);
         let applied = read_position(&position)?.0.map(store::entry_id);
         if applied >= purged {
-            return Ok(standing);
+            return Ok(());
         }
         let me = self.shared.config.node;
         let dir = self.shared.config.dir.display();
@@ -228,21 +224,7 @@ impl Consensus {
                           the newest dump into a new directory";
             return Err(StoreError::new(context, reason));
         }
-        if self.fetch_state(&peers).await? {
-            return Ok(standing);
-        }
-        logs::error!(
-            ?applied, log_begins = ?purged,
-            "the newest snapshot is damaged, and the log does not reach back to the previous one: this server gets the state from the leader"
-        );
-        let forget = |hard: &mut log::HardState| {
-            hard.last = applied;
-            hard.purged = applied;
-            hard.committed = applied;
-            hard.standing = MemberStanding::Joining;
-        };
-        log.update_durably(forget).await.map_err(|e| StoreError::new(context, e))?;
-        Ok(MemberStanding::Joining)
+        self.fetch_state(&peers).await
     }
 
     /// Runs `work` until the server stops. `work` must lose nothing if it is dropped at any point.
@@ -260,7 +242,7 @@ impl Consensus {
     /// Starts openraft. `standing` says whether this node may store entries and vote.
     pub(super) async fn take_part(&self, standing: MemberStanding) -> Result<(), StoreError> {
         let shared = &self.shared;
-        let standing = self.close_gap(standing).await?;
+        self.close_gap().await?;
         self.cover_state().await?;
         self.repair_snapshot(false).await;
         let mut config = (*shared.config.openraft()?).clone();

@@ -16,10 +16,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::messages::{Fetch, Fetched, kind, pack, unpack};
-use super::store::entry_id;
 use super::{Consensus, log_index};
 use crate::machine::Difference;
-use crate::net::Capabilities;
 use crate::runtime::{self, Failures, Instant};
 use crate::types::{LogIndex, NodeAddress, NodeId};
 use crate::wire::RpcError;
@@ -67,9 +65,6 @@ impl Fetches {
 
 impl Offer {
     fn reaching(machine: &dyn Machine, index: LogIndex) -> Result<Self, RpcError> {
-        if !machine.has_checkpoints()? {
-            return Err(RpcError::without_checkpoints());
-        }
         if machine.position().index < index {
             return Err(not_ready("its state is too old"));
         }
@@ -105,32 +100,17 @@ impl Consensus {
             .await
     }
 
-    /// Returns true once the state reaches the log. Returns false if a peer's program or format level is too
-    /// old for that, and its log has all that this one knows to be committed.
-    pub(super) async fn fetch_state(
-        &self,
-        peers: &BTreeMap<NodeId, NodeAddress>,
-    ) -> Result<bool, StoreError> {
-        let hard = self.shared.log.hard();
+    /// Returns once the state reaches the log.
+    pub(super) async fn fetch_state(&self, peers: &BTreeMap<NodeId, NodeAddress>) -> Result<(), StoreError> {
         let failures = Failures::new();
-        let reaches = hard.purged.map_or(LogIndex(0), |id| log_index(id.index));
+        let reaches = self.shared.log.hard().purged.map_or(LogIndex(0), |id| log_index(id.index));
         loop {
             let mut errors = Vec::new();
-            let mut may_forget = false;
             for (&node, address) in peers {
-                let error = match self.fetch_from(node, address, reaches).await {
-                    Ok(path) => return self.install_fetched(node, path).await.map(|()| true),
-                    Err(error) => error,
-                };
-                if Capabilities::lacks_checkpoints(&error)
-                    && let Ok(probed) = self.ask(node, address).await
-                {
-                    may_forget |= probed.last.map(entry_id) >= hard.committed.max(hard.purged);
+                match self.fetch_from(node, address, reaches).await {
+                    Ok(path) => return self.install_fetched(node, path).await,
+                    Err(error) => errors.push(format!("node {node}: {error}")),
                 }
-                errors.push(format!("node {node}: {error}"));
-            }
-            if may_forget {
-                return Ok(false);
             }
             let errors = errors.join("; ");
             if let Some(rounds) = failures.failed(&errors) {

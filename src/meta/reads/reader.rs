@@ -177,20 +177,6 @@ impl StateReader {
             .await
     }
 
-    /// Answers a query. `epoch` is the epoch of the map that the client knows. `as_of` turns the applied log
-    /// index into the index that the answer reports. If `with_claims` is true, the answer also lists the
-    /// claims on the files that it mentions.
-    pub(crate) fn answer(
-        &self,
-        cred: &Cred,
-        query: &Query,
-        epoch: Epoch,
-        with_claims: bool,
-        as_of: impl FnOnce(LogIndex) -> Option<LogIndex>,
-    ) -> Result<MetaReply, RpcError> {
-        self.read_at(|at, view, now| self.answer_in((view, now), cred, query, epoch, with_claims, as_of(at)))
-    }
-
     /// As [`StateReader::answer`], from a view whose map has the epoch `now`.
     pub(crate) fn answer_in(
         &self,
@@ -198,7 +184,7 @@ impl StateReader {
         cred: &Cred,
         query: &Query,
         epoch: Epoch,
-        with_claims: bool,
+
         as_of: Option<LogIndex>,
     ) -> Result<MetaReply, ViewError> {
         let finder = namespace::DelegationFinder::new(view);
@@ -211,12 +197,12 @@ impl StateReader {
         }
         let mut claims = finder.finish();
         if !claims.is_empty() {
-            if let (true, Ok(reply)) = (with_claims, &result) {
+            if let Ok(reply) = &result {
                 claims.extend(namespace::claims_in(view, reply)?);
             }
             return Ok(MetaReply::Delegation(DelegationReply::Met { result, claims, epoch: now, as_of }));
         }
-        if let (true, Ok(reply)) = (with_claims, &result) {
+        if let Ok(reply) = &result {
             let claims = namespace::claims_in(view, reply)?;
             if !claims.is_empty() {
                 return Ok(MetaReply::Claimed { reply: reply.clone(), claims, epoch: now, as_of });

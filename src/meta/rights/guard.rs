@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::locks;
-use crate::membership::execute::Membership;
 use crate::namespace::{self, Opener, Tenancy, Verdict, View, ViewError};
 use crate::net::Proof;
 use crate::reads::linearizer::Linearizer;
@@ -22,8 +21,7 @@ use crate::types::past::PastAnswer;
 use crate::types::space::SpaceQuery;
 use crate::types::{
     Cred, DelegationOutcome, DelegationUpdate, ExtentSource, FsError, InodeId, KeyInfo, KeyRole, KeySerial,
-    KeyUsers, Level, Logged, Query, QueryReply, Records, Scope, SessionId, Signing, Token, Update,
-    UpdateReply, Use,
+    KeyUsers, Logged, Query, QueryReply, Records, Scope, SessionId, Signing, Token, Update, UpdateReply, Use,
 };
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
@@ -41,7 +39,6 @@ const HIDDEN_QUOTAS: &str = "is bound to a directory or to users: this needs a k
 pub(crate) struct RightsGuard {
     reader: Arc<StateReader>,
     linearizer: Arc<Linearizer>,
-    membership: Arc<Membership>,
 }
 
 /// How the server goes on with a request that the guard has admitted.
@@ -104,12 +101,8 @@ impl AnswerPass {
 }
 
 impl RightsGuard {
-    pub(crate) const fn new(
-        reader: Arc<StateReader>,
-        linearizer: Arc<Linearizer>,
-        membership: Arc<Membership>,
-    ) -> Self {
-        Self { reader, linearizer, membership }
+    pub(crate) const fn new(reader: Arc<StateReader>, linearizer: Arc<Linearizer>) -> Self {
+        Self { reader, linearizer }
     }
 
     pub(crate) async fn admit(
@@ -239,7 +232,6 @@ impl RightsGuard {
         deadline: Instant,
     ) -> Result<AnswerPass, RpcError> {
         let Some(signing) = self.signing_for(key, deadline).await? else {
-            self.membership.allowed(Level::RIGHTS)?;
             return Err(RpcError::NotReady {
                 reason: "no leader with a key has made a signing key yet".into(),
             });
@@ -263,7 +255,6 @@ impl RightsGuard {
         ) {
             return Ok(Admitted::Changed);
         }
-        self.membership.allow(key.tenant_level(), deadline).await?;
         if let MetaRequest::Records(asked) = request {
             return self.admit_records(key, &mut asked.query, tokens);
         }

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::namespace::{Op, Opener, key_limits};
+use crate::namespace::{Op, key_limits};
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant, Pace};
 use crate::types::limits::{KeyLimit, LimitedKey, RateUnit};
-use crate::types::{FsError, KeySerial, SessionId};
+use crate::types::{FsError, KeySerial};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 use crate::wire::limits::{Draw, Drawn};
@@ -25,8 +25,6 @@ use crate::wire::recovery::Ordered;
 const DRAWS_PER_SECOND: u64 = 4;
 /// After a pause, as much passes at once as a rate allows in this time.
 const BURST: Duration = Duration::from_millis(250);
-/// A key counts as recalled for this long. A recall is repeated more often while somebody waits for it.
-const RECALLED_FOR: Duration = Duration::from_millis(500);
 
 const WITHOUT_KEYS: &str = "this cluster has no keys, so it cannot tell its clients apart: see \
     `pohmelfs keys --help`, or set `limits.requests_per_second` for each address";
@@ -75,32 +73,16 @@ impl Limiter {
         let Some(rate) = limit.and_then(|limit| limit.rate(draw.unit)) else { return Ok(Drawn::Unlimited) };
         Ok(self.buckets.lock().draw(draw, rate, runtime::now()))
     }
-
-    /// Notes that `session` was told to store its changes, because another client waits for them.
-    pub(crate) fn note_recall(&self, session: SessionId) -> Result<(), RpcError> {
-        if self.buckets.lock().paces.is_empty() {
-            return Ok(());
-        }
-        if let Some(Opener::Key(serial)) = self.reader.read(|view, _| Opener::of(view, session))? {
-            self.buckets.lock().note_recall(LimitedKey::Key(serial), runtime::now());
-        }
-        Ok(())
-    }
 }
 
 #[derive(Default)]
 struct Buckets {
     /// The buckets that are not full.
     paces: BTreeMap<(LimitedKey, RateUnit), Pace>,
-    /// Until when each key counts as recalled.
-    recalled: BTreeMap<LimitedKey, Instant>,
 }
 
 impl Buckets {
     fn draw(&mut self, draw: &Draw, rate: u64, now: Instant) -> Drawn {
-        if draw.is_for_older && self.recalled.get(&draw.key).is_some_and(|until| now < *until) {
-            return Drawn::Waived;
-        }
         self.paces.retain(|_, pace| !pace.is_full(now));
         let new = Pace::new(rate, BURST, now);
         let pace = self.paces.entry((draw.key.clone(), draw.unit)).or_insert(new);
@@ -111,41 +93,30 @@ impl Buckets {
         let wait = pace.take(amount, now);
         Drawn::After { amount, wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX) }
     }
-
-    fn note_recall(&mut self, key: LimitedKey, now: Instant) {
-        self.recalled.retain(|_, until| now < *until);
-        self.recalled.insert(key, now + RECALLED_FOR);
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn draw(serial: u64, is_for_older: bool) -> Draw {
-        Draw { key: LimitedKey::Key(KeySerial(serial)), unit: RateUnit::Bytes, wish: u64::MAX, is_for_older }
+    fn draw(serial: u64) -> Draw {
+        Draw {
+            key: LimitedKey::Key(KeySerial(serial)),
+            unit: RateUnit::Bytes,
+            wish: u64::MAX,
+            is_for_older: false,
+        }
     }
 
     #[test]
     fn all_who_draw_for_a_key_share_its_rate_and_other_keys_have_their_own() {
         let mut buckets = Buckets::default();
         let now = runtime::now();
-        for (is_for_older, wait_ms) in [(false, 0), (true, 0), (false, 250), (true, 500)] {
-            assert_eq!(buckets.draw(&draw(1, is_for_older), 100, now), Drawn::After { amount: 25, wait_ms });
+        for wait_ms in [0, 0, 250, 500] {
+            assert_eq!(buckets.draw(&draw(1), 100, now), Drawn::After { amount: 25, wait_ms });
         }
-        assert_eq!(buckets.draw(&draw(2, false), 1, now), Drawn::After { amount: 1, wait_ms: 0 });
-        buckets.draw(&draw(2, false), 1, now + Duration::from_secs(9));
+        assert_eq!(buckets.draw(&draw(2), 1, now), Drawn::After { amount: 1, wait_ms: 0 });
+        buckets.draw(&draw(2), 1, now + Duration::from_secs(9));
         assert_eq!(buckets.paces.len(), 1, "a full bucket is forgotten");
-    }
-
-    #[test]
-    fn a_recall_waives_the_limit_for_a_moment_and_only_for_older_clients() {
-        let mut buckets = Buckets::default();
-        let now = runtime::now();
-        buckets.note_recall(draw(1, true).key, now);
-        assert_eq!(buckets.draw(&draw(1, true), 100, now), Drawn::Waived);
-        assert_ne!(buckets.draw(&draw(1, false), 100, now), Drawn::Waived);
-        assert_ne!(buckets.draw(&draw(2, true), 100, now), Drawn::Waived);
-        assert_ne!(buckets.draw(&draw(1, true), 100, now + RECALLED_FOR), Drawn::Waived);
     }
 }

@@ -21,7 +21,7 @@ use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::limits::{KeyLimit, LimitedKey};
-use crate::types::{FsError, KeySerial, Level, RightsStep, SigningKey};
+use crate::types::{FsError, KeySerial, RightsStep, SigningKey};
 use crate::updates::proposer::Proposer;
 use crate::wire::message::MetaReply;
 use crate::wire::rights::{RightsRequest, Trust};
@@ -83,10 +83,7 @@ impl Trustee {
         if *request != RightsRequest::Signing || caller.proof == Proof::Keyless {
             trust.signing = None;
         }
-        if caller.role == Role::Data
-            && caller.program.levels.has(Level::VERSIONS)
-            && self.reader.read(|view, _| namespace::has_locked_versions(view))?
-        {
+        if caller.role == Role::Data && self.reader.read(|view, _| namespace::has_locked_versions(view))? {
             return Ok(MetaReply::TrustUnderLocks(Box::new(trust)));
         }
         Ok(MetaReply::Trust(Box::new(trust)))
@@ -180,7 +177,7 @@ impl Worker for Signer {
         }
         let is_due = generation == 0 || newest.1.elapsed() >= SIGNING_PERIOD;
         let leads = consensus.leader().is_some_and(|leader| leader.node == consensus.node());
-        if is_due && leads && trustee.reader.level()? >= Level::RIGHTS {
+        if is_due && leads {
             // If a change is dropped here, the next leader proposes it again.
             trustee.change(&RightsRequest::Replace(generation)).await?;
         }

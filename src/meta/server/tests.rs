@@ -184,7 +184,7 @@ fn harm_each_file(harm: fn(Vec<u8>) -> Option<Vec<u8>>) {
         let log = || fs::read_dir(config.directory.join("log")).unwrap().map(|entry| entry.unwrap().path());
         let is_safe =
             |path: PathBuf| path.with_extension("raftlog").exists() == path.with_extension("mirror").exists();
-        until("the log has mirrors", || log().all(is_safe)).await;
+        until("the log has duplicates", || log().all(is_safe)).await;
         server.stop().await;
     });
     run(std::slice::from_ref(&config), "precious");

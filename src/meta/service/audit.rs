@@ -14,7 +14,7 @@ use crate::namespace::{Op, clients, feed};
 use crate::net::{PeerInfo, Proof};
 use crate::runtime::{self, Instant};
 use crate::types::audit::{AuditOrigin, AuditStep, DETAIL_LEN_MAX, OrderOutcome, Via};
-use crate::types::{Level, Need, codec};
+use crate::types::{Need, codec};
 use crate::wire::dump::DumpReply;
 use crate::wire::members::{MembersOutcome, Refusal};
 use crate::wire::message::{MetaReply, MetaRequest};
@@ -185,9 +185,7 @@ impl Service {
         mut bytes: Bytes,
     ) -> Result<Bytes, RpcError> {
         // A follower may not know yet that an audit has begun.
-        if is_update(request)
-            && (if self.leads() { self.is_audited()? } else { self.level()? >= Level::AUDIT })
-        {
+        if is_update(request) && (!self.leads() || self.is_audited()?) {
             *request = MetaRequest::Attributed(origin_of(caller, via), bytes);
             bytes = encode(&*request)?.into();
         } else if matches!(request, MetaRequest::Attributed(..)) {
@@ -197,7 +195,7 @@ impl Service {
     }
 
     async fn pass_note(self: &Arc<Self>, request: MetaRequest, deadline: Instant) -> Result<(), RpcError> {
-        if !self.is_audited()? || self.level()? < request.level() {
+        if !self.is_audited()? {
             return Ok(());
         }
         let until = runtime::now() + NOTE_MAX.min(deadline.saturating_duration_since(runtime::now()) / 2);

@@ -6,8 +6,8 @@
 use super::Service;
 use crate::namespace;
 use crate::runtime::{self, Instant};
+use crate::types::NodeId;
 use crate::types::summary::IdRange;
-use crate::types::{Level, NodeId};
 use crate::wire::RpcError;
 use crate::wire::background::{BackgroundReply, BackgroundRequest, RangeSummary};
 use crate::wire::message::MetaReply;
@@ -39,12 +39,10 @@ impl Service {
     }
 
     pub(super) async fn set_rate_auto(&self) -> Result<MetaReply, RpcError> {
-        self.allowed(Level::AUTO_RATE)?;
         self.recovery()?.limit_rate(None).await.map(MetaReply::Ordered)
     }
 
     pub(super) async fn set_packing(&self, after_ms: Option<u64>) -> Result<MetaReply, RpcError> {
-        self.allowed(Level::PACKS)?;
         Box::pin(self.recovery()?.set_packing(after_ms)).await.map(MetaReply::Ordered)
     }
 

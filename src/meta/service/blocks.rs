@@ -1,7 +1,4 @@
 //! Answers data servers about the history of the state, and takes the blocks of failed uploads from clients.
-//!
-//! Holds: below the format level of their commands, requests for changes succeed and change nothing. Their
-//! senders work without the changes, and need not know the level.
 
 use super::Service;
 use crate::data_servers::{DataServers, bounded};
@@ -64,17 +61,14 @@ impl Service {
                 reason: format!("more than {BLOCKS_MAX} blocks in one request"),
             });
         }
-        self.commit_if_allowed(Op::Abandon(blocks)).await
+        self.commit_or_refuse(Op::Abandon(blocks)).await
     }
 
     pub(super) async fn sign(&self, node: NodeId, from: u64, to: u64) -> Result<MetaReply, RpcError> {
-        self.commit_if_allowed(Op::Sign { node, from, to }).await
+        self.commit_or_refuse(Op::Sign { node, from, to }).await
     }
 
-    async fn commit_if_allowed(&self, op: Op) -> Result<MetaReply, RpcError> {
-        if self.level()? < op.level() {
-            return Ok(MetaReply::Done);
-        }
+    async fn commit_or_refuse(&self, op: Op) -> Result<MetaReply, RpcError> {
         Ok(self.proposer.submit(op).await?.map_or_else(MetaReply::Refused, |_| MetaReply::Done))
     }
 }

@@ -36,7 +36,8 @@ impl Service {
     async fn protect(self: &Arc<Self>, deadline: Instant) -> Result<bool, RpcError> {
         self.linearize(deadline).await?;
         if self.level()? < Level::POLICIES {
-            // Nothing is rewritten at this level, and the upgrade counts as a dump.
+            // A cluster may be dumped before it migrates. Nothing is rewritten at this level,
+            // and the upgrade counts as a dump.
             return Ok(true);
         }
         let noted = self.tell_leader(MetaRequest::Order(Order::Files(FilesOrder::Dumping)), deadline).await;

@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use super::{FORGETFUL, Service, encode, json};
-use crate::compat;
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
 use crate::runtime::{self, Handle, Instant};
 use crate::types::codec;
-use crate::types::limits::Cost;
 use crate::wire::message::{Introduction, MetaReply, PeerRequest, kind};
 use crate::wire::needs::Need;
 use crate::wire::{Role, RpcError};
@@ -23,10 +21,6 @@ impl Handler for Entrance {
         // The first byte of a request is the position of its variant in `MetaRequest`
         // (`docs/internals/protocol.md`).
         request.kind == kind::META && matches!(request.meta.first(), Some(2 | 10 | 50))
-    }
-
-    fn cost(&self, request: &Request) -> Option<Cost> {
-        compat::clients::cost(request)
     }
 
     fn consensus_runtime(&self) -> Option<Handle> {

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use super::{Service, encode};
-use crate::compat;
 use crate::namespace::feed::{self, Visibility};
 use crate::net::{PeerInfo, Proof};
 use crate::runtime::{self, Instant};
@@ -120,11 +119,7 @@ impl Service {
                 Ok(FeedAnswer::AuditPage(AuditPage {
                     gap: None, entries, next, has_more: false, ..
                 })) if entries.is_empty() && waits => next,
-                answer => {
-                    return Ok(MetaReply::Feed(
-                        answer.map(|answer| compat::audits::as_known_to(caller, answer)),
-                    ));
-                }
+                answer => return Ok(MetaReply::Feed(answer)),
             });
             // After a timeout, the last look moves the cursor past entries without events.
             drop(runtime::timeout_at(until, backlog.changed()).await);

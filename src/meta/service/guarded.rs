@@ -10,7 +10,6 @@ use super::limits::LimitNews;
 use super::{Service, audit, encode, feed};
 use crate::admission;
 use crate::coherence::tenants::Bound;
-use crate::compat;
 use crate::net::{PeerInfo, Proof, Reply};
 use crate::rights::guard::{Admitted, AnswerPass};
 use crate::runtime::Instant;
@@ -41,12 +40,9 @@ impl Service {
         };
         self.admit_by_migration(caller.role, &request, deadline).await?;
         let RequestRow { level, answerer, audit, .. } = request.describe();
-        // Check the format level here, even if the request will be forwarded: the leader may run an older
-        // program that does not know the command.
-        self.membership.allow(level, deadline).await?;
-        if caller.program.levels.last < Level::SITES {
-            Box::pin(compat::sites::admit_older(caller, &request, &self.reader, &self.linearizer, deadline))
-                .await?;
+        if level > Level::SERVED {
+            // Check this before the request is forwarded: the leader's program may not know it.
+            self.membership.allow(level, deadline).await?;
         }
         let order = match audit {
             Some(order) => Box::pin(self.log_order(caller, order, &request, &bytes, deadline)).await,
@@ -62,10 +58,8 @@ impl Service {
             Box::pin(self.log_outcome(order, &answer, deadline)).await;
         }
         let (reply, unclosed) = feed::unwrapped(answer?)?;
-        let mut frame = self.signed(pass, compat::clients::as_known_to(caller, reply), deadline).await?;
-        if let Some(files) = unclosed
-            && caller.program.levels.has(Level::FEED)
-        {
+        let mut frame = self.signed(pass, reply, deadline).await?;
+        if let Some(files) = unclosed {
             frame.meta = encode(&MetaReply::Unclosed { files, reply: frame.meta })?.into();
         }
         if let Some(news) = news {
@@ -90,17 +84,10 @@ impl Service {
     fn for_leader(&self, caller: &PeerInfo, request: &MetaRequest) -> Result<Bytes, RpcError> {
         if let Proof::Key(key) = &caller.proof
             && key.is_confined()
-            && self.level()? >= key.tenant_level()
         {
             let path = key.path.as_deref().unwrap_or("/");
             self.coherence.tenants.note(Bound { path: path.into(), users: key.users }, request)?;
-            // A leader of format level 5 expects only a path.
-            let encoded = if key.users == KeyUsers::Any {
-                encode(&(request, path))
-            } else {
-                encode(&(request, path, key.users))
-            };
-            return Ok(encoded?.into());
+            return Ok(encode(&(request, path, key.users))?.into());
         }
         Ok(encode(request)?.into())
     }
@@ -108,6 +95,7 @@ impl Service {
     /// Decodes a request that another server has forwarded.
     pub(super) fn forwarded(&self, bytes: &[u8]) -> Result<MetaRequest, RpcError> {
         codec::decode(bytes).or_else(|error| {
+            // A sender may leave out the users if the key allows all.
             let (request, path, users) = codec::decode(bytes)
                 .map(|(request, path)| (request, path, KeyUsers::Any))
                 .or_else(|_| codec::decode(bytes))

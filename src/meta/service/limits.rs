@@ -12,9 +12,8 @@ use crate::namespace::key_limits;
 use crate::net::{LeaderLink, PeerInfo, Proof, Reply};
 use crate::runtime::Instant;
 use crate::types::limits::{KeyLimit, LimitedKey};
-use crate::types::{ClaimKind, KeyRole, KeySerial, Level, Update};
+use crate::types::{KeyRole, KeySerial, Update};
 use crate::wire::RpcError;
-use crate::wire::claims::ClaimsRequest;
 use crate::wire::limits::LimitsRequest;
 use crate::wire::message::{MetaReply, MetaRequest, UpdateRequest};
 use crate::wire::rights::RightsRequest;
@@ -30,9 +29,6 @@ pub(super) enum LimitNews {
 
 impl LimitNews {
     pub(super) fn of(caller: &PeerInfo, request: &MetaRequest) -> Option<Self> {
-        if caller.program.levels.last < Level::KEY_LIMITS {
-            return None;
-        }
         match request {
             MetaRequest::Rights(RightsRequest::Signing) => Some(Self::AllKeys),
             MetaRequest::KeepAlive(_)
@@ -85,18 +81,6 @@ impl Service {
                 Err(RpcError::Refused { reason: "the list of limits is not for the leader".into() })
             }
         }
-    }
-
-    /// Answers a request about claims. A recall that reaches its writer waives the limit of older clients.
-    pub(super) async fn lead_claims(&self, request: ClaimsRequest) -> Result<MetaReply, RpcError> {
-        let writer = if let ClaimsRequest::Watch(session) = &request { Some(*session) } else { None };
-        let claims = self.coherence.claims.answer(request).await?;
-        if let Some(writer) = writer
-            && claims.iter().any(|claim| claim.kind() != ClaimKind::Peek)
-        {
-            self.limiter.note_recall(writer)?;
-        }
-        Ok(MetaReply::Claims(claims))
     }
 }
 

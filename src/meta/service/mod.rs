@@ -41,7 +41,6 @@ pub use self::entrance::Entrance;
 use self::feed::Audience::{AllUsers, Auditor, User};
 use super::check::Checks;
 use super::coherence::{Coherence, delegations};
-use super::compat::clients::answer_without_lease;
 use super::data_servers::{DataServers, bounded};
 use super::dumps::dump::Dumps;
 use super::dumps::restore::Restorer;
@@ -187,7 +186,7 @@ impl Service {
             dumps: Arc::new(Dumps::new(state.clone(), linearizer.clone())),
             restorer: Restorer::new(state.clone(), proposer.clone()),
             retention: Retention::new(reader.clone(), proposer.clone(), grace_ms),
-            guard: RightsGuard::new(reader.clone(), linearizer.clone(), membership.clone()),
+            guard: RightsGuard::new(reader.clone(), linearizer.clone()),
             limiter: Limiter::new(reader.clone(), proposer.clone()),
             trustee: Trustee::new(reader.clone(), linearizer.clone(), proposer.clone()),
             own,
@@ -254,11 +253,6 @@ impl Service {
         self.reader.level()
     }
 
-    /// See [`Membership::allowed`].
-    fn allowed(&self, needed: Level) -> Result<(), RpcError> {
-        self.membership.allowed(needed)
-    }
-
     /// See [`StateReader::cluster`].
     pub(super) fn cluster(&self) -> Option<ClusterId> {
         self.reader.cluster()
@@ -284,7 +278,7 @@ impl Service {
         let newest = || self.newest_blocks(&[], deadline);
         match request {
             MetaRequest::Query { cred, query, epoch, reading } => {
-                self.query(caller, &cred, &query, epoch, &reading, deadline).await
+                self.query(&cred, &query, epoch, &reading, deadline).await
             }
             MetaRequest::Status => self.cluster_status().await,
             MetaRequest::Accepted => self.accepted(),
@@ -504,21 +498,13 @@ impl Service {
                 Ok(MetaReply::Updated { result, epoch })
             }
             MetaRequest::Change(change) => self.update_of_holder(&leader, change, origin).await,
-            MetaRequest::Records(asked) => {
-                self.allow_records(&asked.holder)?;
-                Ok(MetaReply::Records(
-                    self.coherence
-                        .leases
-                        .lease(&asked.holder, &asked.cred, &[asked.query], asked.epoch)
-                        .await?,
-                ))
-            }
+            MetaRequest::Records(asked) => Ok(MetaReply::Records(
+                self.coherence.leases.lease(&asked.holder, &asked.cred, &[asked.query], asked.epoch).await?,
+            )),
             MetaRequest::Watch { holder, wait_ms, prolongs } => {
-                self.allow_records(&holder)?;
                 self.coherence.leases.watch(holder, Duration::from_millis(wait_ms.into()), prolongs).await
             }
             MetaRequest::LeaseSnapshots(holder) => {
-                self.allow_records(&holder)?;
                 Box::pin(self.coherence.leases.lease_snapshots(holder)).await.map(MetaReply::Watched)
             }
             MetaRequest::Consumers(report) => self.note_consumers(&leader, report),
@@ -536,7 +522,9 @@ impl Service {
     ) -> Result<MetaReply, RpcError> {
         match request {
             MetaRequest::Peek(peek) => self.coherence.claims.peek(peek).await,
-            MetaRequest::Claims(request) => self.lead_claims(request).await,
+            MetaRequest::Claims(request) => {
+                self.coherence.claims.answer(request).await.map(MetaReply::Claims)
+            }
             MetaRequest::Flush(flush) => self.coherence.claims.answer_flush(flush, None).await,
             MetaRequest::FlushBelow(dir, flush) => self.coherence.claims.answer_flush(flush, Some(dir)).await,
             MetaRequest::KeepAlive(keep_alive) => self.keep_alive(leader, &keep_alive).await,
@@ -574,22 +562,8 @@ impl Service {
             MetaRequest::Rights(request) => self.trustee.change(&request).await,
             MetaRequest::Limits(request) => Box::pin(self.lead_limits(request)).await,
             MetaRequest::Grace { node, kept } => self.data_servers.keeps(leader, node, kept),
-            MetaRequest::Lease(request) => {
-                let wait_max = self.bounds.request_max;
-                Box::pin(answer_without_lease(
-                    request,
-                    &self.reader,
-                    &self.linearizer,
-                    &self.coherence,
-                    wait_max,
-                ))
-                .await
-            }
             MetaRequest::Delegation(request) => {
                 self.coherence.delegations.answer(request).await.map(MetaReply::Delegation)
-            }
-            MetaRequest::Troubles { .. } => {
-                Err(RpcError::Refused { reason: "a health check needs its code: send `Findings`".into() })
             }
             MetaRequest::Findings { node, json } => {
                 self.recovery()?.heard_from(node)?;
@@ -604,7 +578,6 @@ impl Service {
             MetaRequest::Abandon(blocks) => self.abandon(blocks).await,
             MetaRequest::Report(report) => self.recovery()?.report(report).map(MetaReply::Duties),
             MetaRequest::Order(order) => {
-                self.allowed(Level::RECOVERY)?;
                 Box::pin(self.recovery()?.take_order(order)).await.map(MetaReply::Ordered)
             }
             other => Err(RpcError::Refused { reason: format!("{other:?} is not for the leader") }),

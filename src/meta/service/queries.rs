@@ -1,4 +1,5 @@
-//! Answers a query on any server: waits until the state is new enough, and until no delegation is in the way.
+//! Answers a query on any server: waits until the state is new enough. The client recalls the delegations
+//! that the answer names.
 //!
 //! Not here: what a query means (`namespace`), the rounds of linearizable reads (`linearizer`).
 
@@ -6,23 +7,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Service;
-use crate::compat::clients::recalls_by_itself;
 use crate::lock_waits::lock_waits;
 use crate::namespace;
 use crate::net::{PeerInfo, Proof};
 use crate::reads::quorum;
-use crate::runtime::{self, Instant};
+use crate::runtime::Instant;
 use crate::types::past::PastQuery;
-use crate::types::{Cred, Epoch, Level, Query, QueryReply, codec};
+use crate::types::{Cred, Epoch, Query, QueryReply};
 use crate::wire::RpcError;
-use crate::wire::claims::ClaimsRequest;
-use crate::wire::delegations::DelegationReply;
-use crate::wire::message::{MetaReply, MetaRequest, Reading};
+use crate::wire::message::{MetaReply, Reading};
 
 impl Service {
     pub(super) async fn query(
         self: &Arc<Self>,
-        caller: &PeerInfo,
         cred: &Cred,
         query: &Query,
         epoch: Epoch,
@@ -47,19 +44,14 @@ impl Service {
             return lock_waits(&self.state, &self.reader, cred, query, deadline).await;
         }
         let as_of = |at| if matches!(reading, Reading::Beside(_)) { as_of } else { Some(at) };
-        let with_claims = caller.program.levels.has(Level::CLAIMS);
-        let answer = || self.reader.answer(cred, query, epoch, with_claims, as_of);
         let in_state = |at, view: &dyn namespace::View, now| {
-            self.reader.answer_in((view, now), cred, query, epoch, with_claims, as_of(at))
+            self.reader.answer_in((view, now), cred, query, epoch, as_of(at))
         };
         let mut reply = if let Query::TestLock { session, lock } = query {
             Box::pin(self.test_lock(*session, *lock, in_state, deadline)).await?
         } else {
             self.reader.read_async(in_state).await?
         };
-        if matches!(reply, MetaReply::Delegation(_)) && !recalls_by_itself(caller) {
-            reply = Box::pin(self.answer_past_delegations(answer, deadline)).await?;
-        }
         if let MetaReply::Answered { result: Ok(QueryReply::Totals(totals)), .. } = &mut reply
             && self.peer_health.is_full()
         {
@@ -92,26 +84,5 @@ impl Service {
             Ok(MetaReply::Past { result: namespace::snapshots::answer(view, key, cred, query)?, epoch })
         });
         answer.await
-    }
-
-    /// Answers a query for a client that does not recall delegations itself. If the query touches inodes that
-    /// have a holder, recalls the delegations on them, and calls `answer` again.
-    async fn answer_past_delegations(
-        self: &Arc<Self>,
-        answer: impl Fn() -> Result<MetaReply, RpcError>,
-        deadline: Instant,
-    ) -> Result<MetaReply, RpcError> {
-        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
-        loop {
-            let reply = answer()?;
-            let MetaReply::Delegation(DelegationReply::Met { mut claims, .. }) = reply else {
-                return Ok(reply);
-            };
-            claims.retain(|claim| claim.is_delegation());
-            let request = MetaRequest::Claims(self.coherence.delegations.recall_before(until, claims)?);
-            let bytes = codec::encode(&request).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
-            self.through_leader(bytes.into(), request, deadline).await?;
-            self.linearize(deadline).await?;
-        }
     }
 }

@@ -10,7 +10,7 @@ use crate::namespace::{self, Op, View, ViewError, clients, lock_claims};
 use crate::runtime::{self, Instant};
 use crate::types::machines::Setting;
 use crate::types::sessions::{SessionStep, SessionUpdate};
-use crate::types::{Cred, Epoch, InodeId, Level, Lock, LogIndex, OpenSession, Query, SessionId, Update};
+use crate::types::{Cred, Epoch, InodeId, Lock, LogIndex, OpenSession, Query, SessionId, Update};
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Reading, UpdateRequest};
@@ -125,7 +125,7 @@ impl Service {
             };
             self.through_leader(encode(&request)?.into(), request, deadline).await?;
             self.linearize(deadline).await?;
-            is_decided = !is_claimed && self.level()? >= Level::GRACE;
+            is_decided = !is_claimed;
         }
     }
 
@@ -139,7 +139,7 @@ impl Service {
         // A client that has not noticed the end of its session has just returned. One without any names none.
         let has_ended =
             session != SessionId(0) && !self.read(|view, _| namespace::session_alive(view, session))?;
-        if self.level()? < Level::GRACE || (!has_ended && self.wins_lapsed_locks(leader, session, &lock)?) {
+        if !has_ended && self.wins_lapsed_locks(leader, session, &lock)? {
             self.proposer.commit(Op::Sessions(SessionStep::Tested(lock))).await?;
         }
         Ok(MetaReply::Done)

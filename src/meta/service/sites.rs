@@ -3,7 +3,6 @@
 //! Not here: the rules (`meta/sites`), and the transitions that the leader decides by itself (`site_watch`).
 
 use super::Service;
-use crate::compat::sites::is_older;
 use crate::leader::Leader;
 use crate::namespace::{self, Op, clients};
 use crate::runtime::{self, Instant};
@@ -15,7 +14,6 @@ use crate::types::{ClusterId, Epoch, FsError, NodeSpec};
 use crate::wire::message::{MetaReply, UpdateRequest};
 use crate::wire::recovery::Ordered;
 use crate::wire::sites::{SitesReply, SitesRequest};
-use crate::wire::status::StatusSource;
 use crate::wire::{Applied, RpcError};
 
 fn unavailable<T>(text: String) -> Result<T, RpcError> {
@@ -121,9 +119,6 @@ impl Service {
 
     async fn candidate(&self, allows_one_site: bool) -> Result<Candidate, RpcError> {
         let sizes = self.recovery()?.group_sizes().await?;
-        // A data server may call only other metadata servers, and the status asks them all.
-        let report = self.status()?.cluster().await;
-        let servers = report.map_err(|error| RpcError::NotReady { reason: error.to_string() })?.data;
         let voters = self.consensus.members().voters.clone();
         let mut cluster = self.read(|view, _| {
             let map = namespace::map(view)?;
@@ -135,12 +130,6 @@ impl Service {
                 let classes = [Some(stored.policy.class()), coded.map(|(class, _)| class), fast];
                 cluster.classes.extend(classes.into_iter().flatten());
             }
-            for (id, listed) in clients::list(view)?.into_iter().filter(|(_, listed)| listed.is_open) {
-                let older = listed.client.filter(|client| is_older(&client.version));
-                cluster.older.extend(older.map(|client| format!("client {id} on {:?}", client.host)));
-            }
-            let older = servers.iter().filter(|server| server.answers() && is_older(&server.version));
-            cluster.older.extend(older.map(|server| format!("data server {}", server.name)));
             Ok(cluster)
         })?;
         cluster.holders = self.recovery()?.holders_of(cluster.leftover_classes()).await?;

@@ -1,7 +1,7 @@
 //! Runs an update on the leader, in three stages.
 //!
-//! 1. *Admit* checks the bounds of the request, its format level, and the room on the metadata disks. It
-//!    comes first, so that an update that is refused here costs no other client its cache.
+//! 1. *Admit* checks the bounds of the request, and the room on the metadata disks. It comes first, so that
+//!    an update that is refused here costs no other client its cache.
 //! 2. *Recall* takes back the claims, leases and delegations that are in the way. `coherence` has their
 //!    order. If a holder takes too long, the client is told to send the update again.
 //! 3. *Commit* hands the update to the `proposer`, and waits until it is applied and no client relies on a
@@ -23,10 +23,10 @@ use crate::runtime;
 use crate::sites::is_change;
 use crate::types::audit::AuditOrigin;
 use crate::types::sessions::SessionUpdate;
-use crate::types::{Cred, Epoch, FsError, Level, Query, Update, UpdateResult};
+use crate::types::{Cred, Epoch, FsError, Query, Update, UpdateResult};
 use crate::updates::prepare::client_op;
 use crate::wire::RpcError;
-use crate::wire::message::{ChangeRequest, Holder, MetaReply, UpdateRequest};
+use crate::wire::message::{ChangeRequest, MetaReply, UpdateRequest};
 
 /// A write that must wait for the holder of a lapsed lock is sent back after this time.
 const GRACE_PAUSE: Duration = Duration::from_millis(200);
@@ -89,7 +89,6 @@ impl Service {
         if let Some(reason) = request.update.describe().payload.excess() {
             return Err(RpcError::Refused { reason });
         }
-        self.allowed(request.update.level())?;
         self.admit_in_sites(leader, request)?;
         self.coherence.admit(request);
         self.counts.updates.fetch_add(1, Ordering::Relaxed);
@@ -136,33 +135,17 @@ impl Service {
         if let Update::Accessed(reads) = &update.update {
             then = reads.iter().map(|read| Query::Here { start: read.inode, names: Vec::new() }).collect();
         }
-        // If this client may not have leases, treat it like a client that keeps no records.
-        let has_leases = self.allow_records(&holder).is_ok();
-        let own = has_leases.then_some((holder.client, own.as_slice()));
+        let own = Some((holder.client, own.as_slice()));
         let (result, epoch) = self.update(leader, update, own, origin).await?;
         // The update is done, so a failure to read the new records is not an error.
         //
         // Passing the current `epoch` makes `lease` leave the groups of data servers out of the reply. The
         // update has changed no group, and the client either has the groups or asks when it needs them.
         let then = match result {
-            Ok(_) if has_leases => {
-                self.coherence.leases.lease(&holder, &Cred::root(), &then, epoch).await.ok()
-            }
-            _ => None,
+            Ok(_) => self.coherence.leases.lease(&holder, &Cred::root(), &then, epoch).await.ok(),
+            Err(_) => None,
         };
         Ok(MetaReply::Changed { result, epoch, then })
-    }
-
-    /// Checks that this client may cache records. That needs two things: every server that may become leader
-    /// knows how to recall records, and the client can read their format.
-    pub(super) fn allow_records(&self, holder: &Holder) -> Result<(), RpcError> {
-        self.allowed(Level::CALLERS)?;
-        let level = self.level()?;
-        if holder.level < level {
-            let reason = format!("the records are of format level {level}, which the client does not know");
-            return Err(RpcError::Refused { reason });
-        }
-        Ok(())
     }
 
     /// Even a removal takes room on the metadata disks if a snapshot keeps what it removes.

@@ -13,7 +13,7 @@ use crate::jobs::rewrite::Coordinator;
 use crate::net::{PeerInfo, Reply};
 use crate::rights::guard::Admitted;
 use crate::runtime::Instant;
-use crate::types::{Level, codec};
+use crate::types::codec;
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::rights::detach;
@@ -42,8 +42,7 @@ impl Service {
         };
         let records = match request {
             _ if self.consensus.is_tie_breaker() => None,
-            MetaRequest::Records(asked) if self.level()? >= Level::SAFEGUARDS => {
-                self.allow_records(&asked.holder)?;
+            MetaRequest::Records(asked) => {
                 let read =
                     || self.coherence.leases.read_async(&asked.cred, std::slice::from_ref(&asked.query));
                 self.coherence.leases.follower.answer(&asked.holder, asked.epoch, read).await?

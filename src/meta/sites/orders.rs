@@ -28,8 +28,6 @@ pub(crate) struct Candidate {
     pub sizes: BTreeMap<GroupId, Size>,
     /// What is known to keep the [`Candidate::leftover_classes`].
     pub holders: BTreeMap<StorageClass, ClassHolders>,
-    /// The clients and data servers whose release knows no sites, in words.
-    pub older: Vec<String>,
     /// The operator accepts that files with one replica lie in one site.
     pub allows_one_site: bool,
 }
@@ -130,15 +128,7 @@ impl Candidate {
                 format!("{refusal}. No policy asks for these blocks any more. {}", ways_out(&holders))
             })?;
         }
-        Site::BOTH.into_iter().try_for_each(|site| self.require_room(&sites, site, replica_count))?;
-        match self.older.first() {
-            None => Ok(()),
-            Some(first) => Err(format!(
-                "{first} runs an older release, which does not write to both sites ({} in all): upgrade or stop \
-                 each. After the conversion, older clients can connect again and read",
-                self.older.len()
-            )),
-        }
+        Site::BOTH.into_iter().try_for_each(|site| self.require_room(&sites, site, replica_count))
     }
 
     /// The classes that have blocks, although no policy asks for them.

@@ -3,7 +3,6 @@
 use super::orders::{Candidate, judge};
 use super::transitions::Contact::{Answers, Doubtful, Lost};
 use super::transitions::{halted, next};
-use crate::compat::sites::is_older;
 use crate::placement::Size;
 use crate::types::sites::Site::{First, Second};
 use crate::types::sites::SiteState::{CatchingUp, InStep, Only};
@@ -103,8 +102,6 @@ fn a_conversion_that_would_not_survive_a_site_is_refused() {
             holders.has_dumps = true;
         });
     }
-    refused("older release", |cluster, _| cluster.older.push("a client".into()));
-    assert_eq!(["0.5.1", "0.6.0", "0.10.0", "1.0.0"].map(is_older), [true, false, false, false]);
 }
 
 #[test]

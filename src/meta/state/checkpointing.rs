@@ -87,8 +87,7 @@ impl StateCore {
     /// The applied state, to be read while the state changes. It may include entries that are applied during
     /// this call. Building or installing a snapshot must wait while it is made, but not while it is read.
     pub(super) fn freeze(&self) -> Result<Frozen, StoreError> {
-        self.copies_waiting.fetch_add(1, Ordering::Relaxed);
-        let frozen = self.with_tables(|| {
+        self.with_tables(|| {
             let room = self.room()?;
             if room.is_short() {
                 let reason = format!(
@@ -103,13 +102,11 @@ impl StateCore {
                 ));
             }
             self.write_view(Lifetime::Temporary).map(|(checkpoint, _)| Frozen::of(checkpoint))
-        });
-        self.copies_waiting.fetch_sub(1, Ordering::Relaxed);
-        frozen
+        })
     }
 
     /// Links the applied state into a folder of the quarantine, and returns that folder.
-    pub(super) fn quarantine_checkpoint(&self) -> Result<PathBuf, StoreError> {
+    pub(super) fn quarantine(&self) -> Result<PathBuf, StoreError> {
         self.with_tables(|| {
             let (checkpoint, _) = self.write_view(Lifetime::Durable)?;
             let id = Snapshots::id(&checkpoint.stamp);
@@ -259,7 +256,7 @@ impl StateCore {
 
     /// True if a second copy of the tables would take the reserve. When a third voter is removed, both others
     /// make their copies at once, and with full disks they could not even commit a new voter.
-    pub(super) fn lacks_room_for_mirrors(&self) -> bool {
+    pub(super) fn lacks_room_for_duplicates(&self) -> bool {
         static FAILURES: Failures = Failures::new();
         let len = self.base_sections().disk_bytes();
         let lacks = len > 0 && self.room().is_ok_and(|room| room.free < room.reserve.saturating_add(len));
@@ -310,14 +307,14 @@ impl StateCore {
     }
 
     /// Does what is due without a request of consensus.
-    pub(super) fn tend(&self, may_build: bool) -> Result<(), StoreError> {
+    pub(super) fn tend(&self) -> Result<(), StoreError> {
         self.verify_suspect_tables()?;
         let index = self.memory.read().stamp.position.index;
         let overtaken = |slot: &mut Option<Incoming>| slot.take_if(|one| one.stamp.position.index <= index);
         if self.incoming.try_lock().is_some_and(|mut slot| overtaken(&mut slot).is_some()) {
             self.with_tables(|| Ok(()))?;
         }
-        if !may_build || self.snapshot_work.is_locked() {
+        if self.snapshot_work.is_locked() {
             return Ok(());
         }
         let is_due = self.engine()?.extent().0 > VIEW_LEN_MAX

@@ -11,8 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::core::StateCore;
-use super::memory::{ReadView, is_single};
+use super::memory::is_single;
 use super::page::RecordPage;
+use super::read_path::ReadView;
 use super::table::{Pages, Pointer, SsTable};
 use crate::StoreError;
 use crate::namespace::{Key, View, ViewError};

@@ -86,7 +86,7 @@ impl Partition {
         Self { first: runs[0].pages[0].first.clone(), runs: runs.into() }
     }
 
-    /// Within one view, partitions with the same version have the same records.
+    /// The id of the newest run.
     pub(super) fn version(&self) -> RunId {
         self.runs[self.runs.len() - 1].id
     }
@@ -285,14 +285,6 @@ impl Engine {
         let stamp =
             ledger.stamp.clone().ok_or_else(|| self.failed("copying", "its last batch has failed"))?;
         Ok((stamp, self.partitions.read().clone()))
-    }
-
-    /// Calls `each` for the records of a partition, and leaves the cache as it is.
-    pub(super) fn read_partition(&self, partition: &Partition, each: Each<'_>) -> Result<(), ViewError> {
-        let read = merge(&self.runs, &partition.runs, &Key::default(), Caching::Pass, &mut |(key, value)| {
-            value.map_or(ControlFlow::Continue(()), |value| each(key, value))
-        });
-        read.map(|_| ()).map_err(|e| self.unreadable(&e))
     }
 
     /// Reads the pages of one more partition, to fill the cache and to find damage early. False if none is

@@ -5,10 +5,10 @@ use std::path::Path;
 use super::checkpoint::{CheckpointListing, HEADER};
 use super::engine::Root;
 use super::legacy;
-use super::packing::SnapshotPacking;
+use super::packing;
 use super::page::{PageWriter, RecordPage};
-use super::record::{StateStamp, Tally, seal, unseal};
-use super::snapshot::{SnapshotWriter, reseal, verify};
+use super::record::{StateStamp, seal, unseal};
+use super::snapshot::{file_of, reseal, verify};
 use super::sorted_run::SortedRun;
 use super::transfer::TransferStep;
 use crate::runtime::disk::{Disk, MemoryDisk};
@@ -36,7 +36,7 @@ pub fn record(input: &[u8]) {
         assert_eq!(seal(key, value), stored, "one value has one form");
     }
     assert_eq!(unseal(key, &seal(key, stored)), Some(stored));
-    for packed in [stored.to_vec(), SnapshotPacking::Lz4.pack(&mut stored.to_vec())] {
+    for packed in [stored.to_vec(), packing::pack(stored)] {
         if let Ok(page) = RecordPage::unpack(packed.into()) {
             assert!(page.seek(key) <= page.records().count());
         }
@@ -50,25 +50,14 @@ pub fn record(input: &[u8]) {
 
 /// Valid inputs of [`snapshot`].
 pub fn snapshot_seeds() -> Vec<Vec<u8>> {
-    let disk = MemoryDisk::new();
-    let path = Path::new(SNAPSHOT);
     let records: [(&[u8], &[u8]); 3] = [(b"a", b"one"), (b"b", b""), (b"bc", b"three")];
-    let packings = [SnapshotPacking::Plain, SnapshotPacking::Lz4];
-    let made =
-        packings.into_iter().flat_map(|packing| (0..=records.len()).map(move |count| (packing, count)));
-    let made = made.map(|(packing, count)| {
-        let mut tally = Tally::default();
-        records[..count].iter().for_each(|(key, value)| tally.add(key, value));
-        let mut writer =
-            SnapshotWriter::create(&disk, path, &StateStamp { tally, ..StateStamp::default() }, packing)
-                .ok()?;
-        for (key, value) in &records[..count] {
-            writer.add(key, value).ok()?;
-        }
-        writer.finish().ok()?;
-        disk.read(path).ok()
-    });
-    made.flatten().collect()
+    let mut seeds = Vec::new();
+    for count in 0..=records.len() {
+        let mut stamp = StateStamp::default();
+        records[..count].iter().for_each(|(key, value)| stamp.tally.add(key, value));
+        seeds.extend([false, true].map(|is_packed| file_of(&stamp, &records[..count], is_packed)));
+    }
+    seeds
 }
 
 /// Valid inputs of [`record`].

@@ -16,14 +16,14 @@
 //!    is full. Under inline writes the flush comes up to a minute later, when few of their bytes are left.
 //! 3. From time to time, `checkpointing` merges the view into the SSTables (`table`, `compaction`), and
 //!    begins a new view. The `checkpoint` lists these tables, and serves as Raft's snapshot.
-//! 4. A read asks the memtable, then the runs, then the tables, always the newest first (`memory`). A Bloom
-//!    `filter` spares it most pages that lack the key. A deleted key has a tombstone, which hides older
-//!    values.
+//! 4. A read asks the memtable, then the runs, then the tables, always the newest first (`read_path`). A
+//!    Bloom `filter` spares it most pages that lack the key. A deleted key has a tombstone, which hides
+//!    older values.
 //! 5. A start keeps the view if it can be trusted, and otherwise begins from the newest snapshot (`recover`).
 //!    Raft then replays the rest of the log.
 //!
-//! Below format level 6 there are no checkpoints: the view holds all records, and a `snapshot` is one file
-//! with a copy of them. On a simulated disk, a `journal` takes sled's place.
+//! Until its first checkpoint, the view holds all records. A `snapshot` of one file, as stored below format
+//! level 6, is read and sent, but never written. On a simulated disk, a `journal` takes sled's place.
 //!
 //! Each version of the state has a *stamp*: its log position, and a *tally*, which is the number of its
 //! records and the sum of their hashes (`record`). Such a multiset hash follows each change without a pass
@@ -34,13 +34,13 @@
 //! checked before it is used.
 //! Not here: what the records mean (`namespace`), when the log is purged (`raft/log_compaction`).
 
+mod applying;
 mod batch;
 mod cache;
 mod checkpoint;
 mod checkpointing;
 mod cold_reads;
 mod compaction;
-mod copy;
 mod core;
 mod database;
 mod engine;
@@ -50,6 +50,7 @@ mod frozen;
 pub mod fuzz;
 mod gaps;
 mod handover_lock;
+mod install;
 mod journal;
 mod legacy;
 mod lock_watch;
@@ -63,6 +64,7 @@ mod packing;
 mod page;
 mod prefetch;
 mod quarantine;
+mod read_path;
 mod record;
 mod recover;
 mod salvage;
@@ -77,6 +79,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod write_queue;
 mod writer;
 
 use std::path::{Path, PathBuf};
@@ -92,8 +95,8 @@ use self::core::StateCore;
 pub use self::frozen::Frozen;
 pub use self::lock_watch::LockWatch;
 use self::manifest::DirLock;
-use self::memory::{Memory, ReadView};
-use self::packing::SnapshotPacking;
+use self::memory::Memory;
+use self::read_path::ReadView;
 pub(super) use self::recover::{Needed, OpenError, is_in_view};
 use self::snapshots::Snapshots;
 use self::tables::Tables;
@@ -104,10 +107,8 @@ use crate::namespace::{self, ChangeSet, Command, Memo, Reply, Txn, View, ViewErr
 use crate::runtime::disk::{Disk, RealDisk};
 use crate::runtime::{self, Task};
 use crate::types::sites::Sites;
-use crate::types::{Epoch, Level, LevelRange, LogIndex, codec};
+use crate::types::{Epoch, LevelRange, LogIndex, codec};
 
-/// From this level on, snapshots are checkpoints, which earlier releases can neither open nor receive.
-const CHECKPOINTS: Level = Level(6);
 /// So many extents of inline writes, about half a MiB, are worth delaying a snapshot.
 const STAGED_IN_SNAPSHOT: usize = 128;
 
@@ -553,15 +554,7 @@ impl Machine for State {
     }
 
     fn build_snapshot(&self) -> Result<SnapshotFile, StoreError> {
-        if self.has_checkpoints()? {
-            return self.core().build_checkpoint();
-        }
-        // Every member must be able to read the snapshot, so the packing depends on the cluster's format
-        // level. That level only goes up, so the snapshot stays readable.
-        let level =
-            self.read(namespace::level).map_err(|e| StoreError::new("building a snapshot", e.reason))?;
-        let packing = if level.0 >= Level::PACKED { SnapshotPacking::Lz4 } else { SnapshotPacking::Plain };
-        self.core().build_snapshot(packing)
+        self.core().build_checkpoint()
     }
 
     fn current_snapshot(&self) -> Result<Option<SnapshotFile>, StoreError> {
@@ -573,26 +566,22 @@ impl Machine for State {
         self.core().verify_tables().map(|()| is_whole)
     }
 
-    fn has_checkpoints(&self) -> Result<bool, StoreError> {
-        let (level, _) =
-            self.read(namespace::level).map_err(|e| StoreError::new("reading the format level", e))?;
-        Ok(level >= CHECKPOINTS || self.core().base().is_some())
-    }
-
-    fn set_mirrored(&self, is_mirrored: bool) {
+    fn set_duplicated(&self, is_duplicated: bool) {
         let tables = &self.core().tables;
-        if is_mirrored && !tables.is_mirrored.load(Ordering::Relaxed) && self.core().lacks_room_for_mirrors()
+        if is_duplicated
+            && !tables.is_duplicated.load(Ordering::Relaxed)
+            && self.core().lacks_room_for_duplicates()
         {
             return;
         }
-        if !tables.is_mirrored.swap(is_mirrored, Ordering::Relaxed) && is_mirrored {
-            // Verifying the tables makes their mirrors.
+        if !tables.is_duplicated.swap(is_duplicated, Ordering::Relaxed) && is_duplicated {
+            // Verifying the tables makes their duplicates.
             tables.folder.is_suspect.store(true, Ordering::Relaxed);
         }
     }
 
     fn tend(&self) -> Result<(), StoreError> {
-        self.core().tend(self.has_checkpoints()?)
+        self.core().tend()
     }
 
     fn difference(&self, id: &str, path: &Path) -> Result<Option<Box<dyn Difference>>, StoreError> {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::filter::KeyHash;
-use super::packing::SnapshotPacking;
+use super::packing;
 
 /// Only a page of a single record is longer. With the counters of its `Arc`, a page takes 4 KiB of the heap.
 /// sled reads up to sixteen entries at once, so longer pages would slow down a miss of the cache.
@@ -40,7 +40,7 @@ impl RecordPage {
     }
 
     pub(super) fn unpack(stored: Bytes) -> Result<Self, String> {
-        let page = Self(SnapshotPacking::Lz4.unpack(stored)?[..].into());
+        let page = Self(packing::unpack(&stored)?[..].into());
         let is_whole = page.count() > 0 && (0..page.count()).all(|index| page.record(index).is_some());
         is_whole.then_some(page).ok_or_else(|| "its records do not fit into it".into())
     }

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::memory::{ApplyView, is_single};
+use super::memory::is_single;
 use super::page::RecordPage;
+use super::read_path::ApplyView;
 use super::table::{Pages, Pointer, SsTable};
 use crate::StoreError;
 use crate::namespace::{self, Command, Key, Op, Txn, View, ViewError};

@@ -1,9 +1,8 @@
 //! The directory of snapshot files: their names and order, which are kept, and what is removed.
 //!
 //! Holds: a file called `<index>-<hash>.snap` was complete and durable when it got that name. Temporary files
-//! that a crash has left are removed when the directory is opened. Two snapshots are kept, so that damage to
-//! the newest does no harm; on a nearly full disk only the newest is kept. So it is after a checkpoint, which
-//! shares its tables with the older one.
+//! that a crash has left are removed when the directory is opened. Only the newest snapshot is
+//! kept: a checkpoint shares its tables with the older one. A directory stored below format level 6 has two.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -15,13 +14,11 @@ use parking_lot::Mutex;
 
 use super::checkpoint::CheckpointListing;
 use super::record::StateStamp;
-use super::snapshot::{SnapshotFault, measure, verify, verify_checksums};
+use super::snapshot::{SnapshotFault, verify, verify_checksums};
 use crate::runtime::disk::Disk;
 use crate::types::LogIndex;
 use crate::{Room, SnapshotFile, StoreError};
 
-/// How many snapshots are kept.
-const KEPT: usize = 2;
 /// The log grows while a copy of the state is written. For that growth, the server keeps this many bytes
 /// free, plus the length of the copy: a larger copy takes longer to write, so the log grows more.
 const LOG_ROOM: u64 = 16 << 20;
@@ -113,17 +110,6 @@ impl Snapshots {
         Ok(Room { total: space.total, free: space.free, needed, reserve, disk })
     }
 
-    /// By how many bytes the records have grown since the newest snapshot, if they take about `records_len`
-    /// bytes in the state with `stamp`. Without a snapshot that can be read, all bytes count.
-    pub(super) fn growth(&self, stamp: &StateStamp, records_len: u64) -> u64 {
-        let newest = self.files().ok().and_then(|files| measure(&*self.disk, files.first()?).ok());
-        match newest {
-            Some((covered, _)) if covered.tally == stamp.tally => 0,
-            Some((_, len)) => records_len.saturating_sub(len),
-            None => records_len,
-        }
-    }
-
     /// Path of a snapshot that is being built.
     pub(super) fn building_path(&self, id: &str) -> PathBuf {
         self.dir.join(format!("building-{id}{TEMPORARY}"))
@@ -178,14 +164,10 @@ impl Snapshots {
         Ok(self.dir.join(format!("incoming-{number}-{id}{TEMPORARY}")))
     }
 
-    /// Renames the complete and durable file `from` to its final name as a snapshot. Removes snapshots that
-    /// are too old.
+    /// Renames the complete and durable file `from` to its final name as a snapshot. Removes the older ones.
     pub(super) fn adopt(&self, from: &Path, stamp: &StateStamp) -> Result<SnapshotFile, StoreError> {
         let path = self.dir.join(Self::id(stamp) + SUFFIX);
         let failed = |e: std::io::Error| StoreError::of_disk(format!("naming {}", path.display()), &e);
-        let listing =
-            CheckpointListing::read(&*self.disk, from).map_err(|fault| fault.into_error("reading", from))?;
-        let kept = if listing.is_some() { 1 } else { KEPT };
         let _names = self.names.lock();
         if from != path {
             self.disk.rename(from, &path).map_err(failed)?;
@@ -194,13 +176,13 @@ impl Snapshots {
         let file = self.describe(&path, stamp)?;
         *self.known.lock() = Some(file.clone());
         self.has_lost.store(false, Ordering::Relaxed);
-        for old in self.files()?.into_iter().skip(kept).filter(|old| *old != path) {
+        for old in self.files()?.into_iter().skip(1).filter(|old| *old != path) {
             self.disk.unlink(&old).map_err(|e| StoreError::new(format!("removing {}", old.display()), e))?;
         }
         Ok(file)
     }
 
-    /// Removes all snapshots except the newest, if that one is known to be whole.
+    /// Removes the older of two stored snapshots, if the newest is known to be whole.
     pub(super) fn keep_newest(&self) -> Result<(), StoreError> {
         let _names = self.names.lock();
         let known = self.known.lock().as_ref().map(|known| known.path.clone());

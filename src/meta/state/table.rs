@@ -33,7 +33,7 @@ use crate::types::codec;
 
 pub(super) const SUFFIX: &str = "table";
 /// The suffix of a table's second copy, which the servers of a small cluster keep.
-pub(super) const MIRROR: &str = "mirror";
+pub(super) const DUPLICATE: &str = "mirror";
 
 /// Bytes that a record counts for: as many as it takes in a dump.
 pub(super) fn weight((key, value): PageRecord<'_>) -> u64 {
@@ -119,7 +119,7 @@ impl SsTable {
         let path = folder.path(name.id, SUFFIX);
         let file = folder.disk.open(&path).or_else(|error| {
             folder.is_suspect.store(true, Ordering::Relaxed);
-            folder.disk.open(&folder.path(name.id, MIRROR)).map_err(|_| match error.kind() {
+            folder.disk.open(&folder.path(name.id, DUPLICATE)).map_err(|_| match error.kind() {
                 io::ErrorKind::NotFound => SnapshotFault::Damaged(format!("{} is missing", path.display())),
                 _ => SnapshotFault::Io(error),
             })
@@ -141,12 +141,12 @@ impl SsTable {
         pointer.check(file.read_uncached_at(pointer.at, pointer.len)?)
     }
 
-    /// Reads from the open file. If that fails, tries it once more by its name, and then the mirror.
+    /// Reads from the open file. If that fails, tries it once more by its name, and then the duplicate.
     pub(super) fn read(&self, pointer: Pointer) -> Result<Vec<u8>, SnapshotFault> {
         let read = pointer.read(&**self.file.read());
         read.or_else(|fault| {
             self.folder.is_suspect.store(true, Ordering::Relaxed);
-            [SUFFIX, MIRROR].iter().find_map(|suffix| self.read_copy(suffix, pointer).ok()).ok_or(fault)
+            [SUFFIX, DUPLICATE].iter().find_map(|suffix| self.read_copy(suffix, pointer).ok()).ok_or(fault)
         })
     }
 
@@ -154,10 +154,10 @@ impl SsTable {
     pub(super) fn verify(&self) -> Result<(), SnapshotFault> {
         let Err(fault) = self.read_copy(SUFFIX, self.name.file) else { return Ok(()) };
         self.folder.is_suspect.store(true, Ordering::Relaxed);
-        match (self.read_copy(MIRROR, self.name.file), fault) {
+        match (self.read_copy(DUPLICATE, self.name.file), fault) {
             (Ok(_), _) => Ok(()),
-            (Err(of_mirror), SnapshotFault::Io(e)) if e.kind() == io::ErrorKind::NotFound => {
-                Err(self.named(of_mirror))
+            (Err(of_duplicate), SnapshotFault::Io(e)) if e.kind() == io::ErrorKind::NotFound => {
+                Err(self.named(of_duplicate))
             }
             (Err(_), fault) => Err(self.named(fault)),
         }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use super::cache::PageCache;
 use super::filter::{FilterBudget, TableFilter};
 use super::snapshot::SnapshotFault;
-use super::table::{MIRROR, SUFFIX, SsTable, TableFolder, TableWriter};
+use super::table::{DUPLICATE, SUFFIX, SsTable, TableFolder, TableWriter};
 use crate::StoreError;
 use crate::runtime::disk::Disk;
 
@@ -36,7 +36,7 @@ pub(super) struct Tables {
     pub cache: PageCache,
     pub filters: Arc<FilterBudget>,
     /// True if no other server could replace a damaged table, so that each one is stored twice.
-    pub is_mirrored: AtomicBool,
+    pub is_duplicated: AtomicBool,
     next: AtomicU64,
 }
 
@@ -48,11 +48,11 @@ impl Tables {
         let folder = Arc::new(folder);
         let cache = PageCache::new(cache_len - cache_len / FILTERS_SHARE);
         let filters = Arc::new(FilterBudget::new(cache_len / FILTERS_SHARE));
-        let this = Self { folder, cache, filters, is_mirrored: false.into(), next: 0.into() };
+        let this = Self { folder, cache, filters, is_duplicated: false.into(), next: 0.into() };
         let files = this.files()?;
         let next = files.last().map_or(0, |(id, _)| id.saturating_add(1));
-        let is_mirrored = files.iter().any(|(id, path)| *path == this.folder.path(*id, MIRROR));
-        Ok(Self { next: next.into(), is_mirrored: is_mirrored.into(), ..this })
+        let is_duplicated = files.iter().any(|(id, path)| *path == this.folder.path(*id, DUPLICATE));
+        Ok(Self { next: next.into(), is_duplicated: is_duplicated.into(), ..this })
     }
 
     /// Gives new tables other ids than those of `other`, so that one cache can have pages of both.
@@ -71,7 +71,7 @@ impl Tables {
 
     /// The suffixes of the copies that each table should have.
     fn copies(&self) -> &'static [&'static str] {
-        if self.is_mirrored.load(Ordering::Relaxed) { &[SUFFIX, MIRROR] } else { &[SUFFIX] }
+        if self.is_duplicated.load(Ordering::Relaxed) { &[SUFFIX, DUPLICATE] } else { &[SUFFIX] }
     }
 
     fn failed(&self, error: &io::Error) -> StoreError {
@@ -126,12 +126,12 @@ impl Tables {
         self.folder.disk.sync_dir(&self.folder.dir).map_err(|e| self.failed(&e))
     }
 
-    /// Verifies and mends the copies of `table`. Only then a mirror is removed that is no longer needed.
+    /// Verifies and mends the copies of `table`. Only then a duplicate is removed that is no longer needed.
     pub(super) fn mend(&self, table: &SsTable) -> Result<(), SnapshotFault> {
         let copies = self.copies();
         copies.iter().try_for_each(|suffix| table.mend(suffix))?;
-        if !copies.contains(&MIRROR)
-            && let Err(e) = self.folder.disk.unlink(&self.folder.path(table.name.id, MIRROR))
+        if !copies.contains(&DUPLICATE)
+            && let Err(e) = self.folder.disk.unlink(&self.folder.path(table.name.id, DUPLICATE))
             && e.kind() != ErrorKind::NotFound
         {
             return Err(e.into());

@@ -154,6 +154,23 @@ fn records(state: &State) -> Records {
     state.read(|view| collect(view, b"", b"\xff")).unwrap()
 }
 
+/// The applied state as a snapshot of one file, such as a directory stored below format level 6 has.
+fn one_file(state: &State) -> (record::StateStamp, Vec<u8>) {
+    let frozen = state.freeze().unwrap();
+    let all = collect(&frozen, b"", b"\xff").unwrap();
+    let all = Vec::from_iter(all.iter().map(|(key, value)| (&key[..], &value[..])));
+    (frozen.stamp.clone(), snapshot::file_of(&frozen.stamp, &all, true))
+}
+
+/// Adds [`one_file`] to the snapshots of `state`.
+fn keep_one_file(state: &State) -> SnapshotFile {
+    let (stamp, bytes) = one_file(state);
+    let path = state.core().snapshots.building_path("one");
+    let file = state.disk().create(&path).unwrap();
+    file.write_at(&bytes, 0).and_then(|()| file.sync()).unwrap();
+    state.core().snapshots.adopt(&path, &stamp).unwrap()
+}
+
 fn config(dir: &Path) -> StateConfig {
     StateConfig {
         cache_bytes: 64 << 10,
@@ -190,7 +207,7 @@ fn closed_state(dir: &Path, seed: u64, steps: u64) -> Model {
         model.grow(&mut rng, 20, 500);
         model.replay(&state);
         if step == steps / 2 {
-            state.build_snapshot().unwrap();
+            keep_one_file(&state);
         }
     }
     state.shutdown();
@@ -324,9 +341,7 @@ fn a_snapshot_taken_while_changes_go_on_is_the_state_at_its_position() {
                 let other_place = new_place();
                 assert_eq!(snapshot.hash, model.tallies[index].hash);
                 let other = other_place.open();
-                let incoming = other.incoming_path(&snapshot.id).unwrap();
-                place.copy(&snapshot.path, &other_place, &incoming);
-                assert_eq!(other.install_snapshot(&incoming).unwrap().id, snapshot.id);
+                checkpoints::send(&state, &other, usize::MAX).unwrap();
                 assert_eq!(other.position(), snapshot.position);
                 let mut sum = Tally::default();
                 records(&other).iter().for_each(|(key, value)| sum.add(key, value));
@@ -335,7 +350,7 @@ fn a_snapshot_taken_while_changes_go_on_is_the_state_at_its_position() {
             assert!(built.iter().any(|s| s.position.index.0 < model.index()), "one was taken in between");
         });
         model.assert_equals(&state);
-        assert!(state.status().snapshots.len() <= 2);
+        assert!(state.status().snapshots.len() <= 1);
     });
 }
 
@@ -380,8 +395,7 @@ fn a_frozen_copy_stays_as_it_is_while_the_state_changes() {
             })
             .unwrap();
         model.assert_equals(&state);
-        let left = place.names("tables");
-        assert!(left.is_empty(), "{left:?}");
+        checkpoints::assert_is_tidy(&place, &state);
     });
 }
 
@@ -419,7 +433,7 @@ fn a_reader_sees_one_position_while_everything_changes() {
             for n in 1..=3000 {
                 state.apply_changes(position(n), set(n)).unwrap();
                 if n % 1000 == 0 {
-                    let snapshot = state.build_snapshot().unwrap();
+                    let snapshot = keep_one_file(&state);
                     let incoming = state.incoming_path("again").unwrap();
                     place.copy(&snapshot.path, &place, &incoming);
                     state.install_snapshot(&incoming).unwrap();
@@ -456,7 +470,7 @@ fn any_flipped_missing_or_added_byte_of_a_snapshot_is_noticed() {
     let mut model = Model::new();
     model.grow(&mut rng, 20, 500);
     model.replay(&state);
-    let good = state.build_snapshot().unwrap();
+    let good = keep_one_file(&state);
     let bytes = fs::read(&good.path).unwrap();
     let before = state.hash();
     let broken = state.incoming_path("broken").unwrap();
@@ -479,7 +493,8 @@ fn any_flipped_missing_or_added_byte_of_a_snapshot_is_noticed() {
     // If the newest snapshot is damaged, the previous one is used.
     model.grow(&mut rng, 20, 500);
     model.replay(&state);
-    let newest = state.build_snapshot().unwrap();
+    let newest = keep_one_file(&state);
+    fs::write(&good.path, &bytes).unwrap();
     let mut damaged = fs::read(&newest.path).unwrap();
     let middle = damaged.len() / 2;
     damaged[middle] ^= 4;
@@ -547,7 +562,7 @@ fn an_installed_snapshot_replaces_what_was_still_in_memory() {
             model.grow(&mut rng, 50, 500);
         }
         model.replay(&leader);
-        let snapshot = leader.build_snapshot().unwrap();
+        let snapshot = keep_one_file(&leader);
         // Without a writer, all changes stay in memory.
         state.owner.end_writer(false);
         other.grow(&mut rng, 200, 500);
@@ -570,7 +585,7 @@ fn a_crash_at_any_step_of_an_install_leaves_the_old_or_the_new_state() {
         model.grow(&mut rng, 30, 500);
     }
     model.replay(&leader);
-    let snapshot = leader.build_snapshot().unwrap();
+    let snapshot = keep_one_file(&leader);
 
     let behind = TempDir::new().unwrap();
     let old = closed_state(behind.path(), 32, 5);

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::cache::PageCache;
 use super::checkpoint::Checkpoint;
 use super::compaction::Compactor;
-use super::packing::SnapshotPacking;
+use super::packing;
 use super::record::{KEY_LEN_MAX, StateStamp, Tally};
 use super::section::{self, KeySpan};
 use crate::StoreError;
@@ -134,11 +134,11 @@ impl Difference for Outgoing {
 
 impl TransferStep {
     pub(super) fn encode(&self) -> Result<Bytes, StoreError> {
-        Ok(SnapshotPacking::Lz4.pack(&mut codec::encode(self).map_err(failed)?).into())
+        Ok(packing::pack(&codec::encode(self).map_err(failed)?).into())
     }
 
     pub(super) fn decode(message: Bytes) -> Result<Self, StoreError> {
-        codec::decode(&SnapshotPacking::Lz4.unpack(message).map_err(failed)?).map_err(failed)
+        codec::decode(&packing::unpack(&message).map_err(failed)?).map_err(failed)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::namespace::{self, MemoryView};
 use crate::net::{Handler, PeerInfo, Reply, Request};
 use crate::runtime;
 use crate::service::Entrance;
-use crate::types::{FsError, Level, LogIndex, NodeAddress, NodeId, RetryClass, Update, codec};
+use crate::types::{FsError, LogIndex, NodeAddress, NodeId, RetryClass, Update, codec};
 use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest, Reading};
 use crate::wire::needs::Need;
 use crate::wire::renewal::Renewal;
@@ -26,8 +26,6 @@ use crate::wire::{Applied, Role, RpcError};
 pub(super) struct Front {
     pub world: Arc<World>,
     pub node: NodeId,
-    /// The newest level that the server knows.
-    pub level: Level,
     pub fault: Arc<Mutex<Fault>>,
     /// For a server that lags: its old state, and the log index of that state.
     pub lagging: Arc<Mutex<Option<(MemoryView, LogIndex)>>>,
@@ -40,14 +38,6 @@ fn update_of(request: &MetaRequest) -> Option<&Update> {
         }
         _ => None,
     }
-}
-
-/// True for requests that the release of the first level cannot decode.
-fn is_unknown_at_first(request: &MetaRequest) -> bool {
-    use MetaRequest::{Abandon, Change, Claims, Past, Policy, Records, Space, TieredPolicy, Watch};
-    matches!(request, Records(_) | Watch { .. } | Change(_) | Claims(_) | Policy(_) | TieredPolicy(_))
-        || matches!(request, Abandon(_) | Past { .. } | Space { .. } | MetaRequest::Renew(_))
-        || update_of(request).is_some_and(|update| update.level() > Level::FIRST)
 }
 
 impl Front {
@@ -112,11 +102,6 @@ impl Handler for Front {
             return self.pass(from, request).await;
         }
         let asked: MetaRequest = codec::decode(&request.meta).unwrap();
-        if self.level == Level::FIRST && is_unknown_at_first(&asked) {
-            return Err(RpcError::Refused {
-                reason: "cannot decode the request: expected variant index".into(),
-            });
-        }
         let update = update_of(&asked);
         let mut fault = *self.fault.lock();
         let epoch = || namespace::superblock(&self.world.view()).unwrap().unwrap().epoch;

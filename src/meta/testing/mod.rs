@@ -2,7 +2,7 @@
 //!
 //! Unit tests of `client`, `mount` and `cli` start such a cluster. The metadata servers run all their code,
 //! on disks in memory and on sockets of the loopback interface.
-//! Holds: the cluster has the newest format level, unless a test asks for an older one. Data servers send no
+//! Holds: the cluster has the newest format level, unless a test asks for level 8. Data servers send no
 //! heartbeats, so the leader never finds one silent, and no block moves.
 
 mod data;
@@ -102,7 +102,7 @@ async fn start_meta(world: Arc<World>, count: u64, level: Level, layout: Layout)
         let name = format!("meta-{node}");
         let program = common.program.clone();
         let hello = Hello { node: Some(node), program, ..Hello::new(Role::Meta, name.clone()) };
-        let front = |fault| Front { world: world.clone(), node, level, fault, lagging: Arc::default() };
+        let front = |fault| Front { world: world.clone(), node, fault, lagging: Arc::default() };
         let server = FakeServer::bind(&world, hello, front).await;
         common.peers.push(Peer {
             node: node.0,

@@ -113,7 +113,7 @@ impl Proposer {
         self.submit_from(None, op, turn).await
     }
 
-    /// As [`Proposer::submit_in_turn`]. Give an `origin` only during an audit, which proves the format level.
+    /// As [`Proposer::submit_in_turn`]. Give an `origin` only during an audit.
     pub(crate) async fn submit_from(
         &self,
         origin: Option<Arc<AuditOrigin>>,

@@ -8,7 +8,6 @@ mod domains;
 mod drain;
 mod failing;
 mod images;
-mod older;
 mod packs;
 mod policies;
 mod repair;

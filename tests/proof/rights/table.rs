@@ -205,7 +205,9 @@ fn every_kind_of_request_is_documented_and_tried() {
         let source = read(&format!("src/base/{file}.rs"));
         let body =
             source.split_once(&format!("\npub enum {name} {{")).unwrap().1.split_once("\n}").unwrap().0;
-        let variants = body.lines().filter_map(|line| line.strip_prefix("    ")).map(word);
+        let variants = body.lines().filter_map(|line| line.strip_prefix("    "));
+        // A variant that only holds its position cannot be sent.
+        let variants = variants.filter(|line| !line.ends_with("(Unused),")).map(word);
         for variant in variants.filter(|v| {
             !["", "Update", "Query", "Background", "Claims", "Rights", "Sites", "Limits"]
                 .contains(&v.as_str())

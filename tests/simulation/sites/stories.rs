@@ -417,33 +417,3 @@ async fn ask(channel: &Channel, request: MetaRequest) -> Result<MetaReply, RpcEr
     let reply = channel.call(kind::META, codec::encode(&request).unwrap(), Bytes::new(), PATIENT).await?;
     Ok(codec::decode(&reply.meta).unwrap())
 }
-
-#[test]
-fn a_client_of_an_older_release_reads_but_changes_nothing() {
-    let mut world = World::new(1, Shape::THREE);
-    world.write(A, "/file", 100);
-    world.run(CLIENTS[0], "the older client", async {
-        let mut hello = Hello::new(Role::Client, "older");
-        hello.program.levels.last = Level(6);
-        let channel = Channel::new(address_of(node_of(0)), hello, Class::Metadata, ChannelOptions::default());
-        let sent = |session, number, update| {
-            let request = RequestId(number);
-            let cred = Cred::root();
-            MetaRequest::Update(UpdateRequest { session, request, lowest_unanswered: request, cred, update })
-        };
-        let open = Update::OpenSession(OpenSession { ttl_ms: 5000, label: "older".into() });
-        let session = match ask(&channel, sent(SessionId(0), 0, open)).await.unwrap() {
-            MetaReply::Updated { result: Ok(UpdateReply::Session { session, .. }), .. } => session,
-            other => panic!("{other:?}"),
-        };
-        let name = Name::new("file").unwrap();
-        let unlink = Update::Unlink(Unlink { parent: ROOT_INODE, name: name.clone(), dir: false });
-        let refusal = ask(&channel, sent(session, 1, unlink)).await.unwrap_err().to_string();
-        assert!(refusal.contains("upgrade it to write"), "{refusal}");
-        let query = Query::Lookup { parent: ROOT_INODE, name };
-        let lookup =
-            MetaRequest::Query { cred: Cred::root(), query, epoch: Epoch(0), reading: Reading::Exact };
-        let found = ask(&channel, lookup).await.unwrap();
-        std::assert_matches!(found, MetaReply::Answered { result: Ok(_), .. });
-    });
-}

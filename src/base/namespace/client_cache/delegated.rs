@@ -41,7 +41,7 @@ pub(in crate::namespace) const CLUSTER_TABLES: [u8; 5] =
     [keys::SUPERBLOCK[0], keys::GROUP, keys::HEALTHY[0], keys::LEVEL[0], keys::ROUTE];
 
 /// All records of the inodes in `inodes` that `session` holds, for as many inodes as fit into one answer.
-/// A file of which only the tail is sent is in `ranges`. Older holders ignore those, and give the file back.
+/// A file of which only the tail is sent is in `ranges`.
 ///
 /// # Errors
 /// When the view cannot be read.

@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 
 use serde::{Deserialize, Serialize};
 
-use super::dump_history::{Backups, Completed, expired_at};
+use super::dump_history::{Backups, expired_at};
 use super::extents;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Block, Inode, Record, Superblock, read, records};
@@ -30,7 +30,7 @@ const SESSIONS_MAX: usize = 1024;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::namespace) struct Dumps {
     pub(in crate::namespace) last: Timestamp,
-    /// The previous value of `last`. Only a leader of release 0.2 uses it.
+    /// The previous value of `last`. Nothing reads it, but it is part of the stored record.
     pub(in crate::namespace) before: Timestamp,
     /// The id of the first session that was opened after the last dump began. All blocks of a session with a
     /// lower id count as older than the dump, unless `next_indexes` lists the session.
@@ -205,12 +205,11 @@ pub fn retains_blocks(view: &dyn View) -> Result<bool, ViewError> {
 /// # Errors
 /// When the view cannot be read.
 pub fn release_due(view: &dyn View, now: Timestamp) -> Result<Option<RewriteStep>, ViewError> {
-    Ok(releasable(view, now, Completed::default())?.map(RewriteStep::Release))
+    Ok(releasable(view, now)?.map(RewriteStep::Release))
 }
 
 /// No dump needs the blocks that were retained before the returned time; `None` if there are no such blocks.
-/// `heard` has completed dumps that the state may not know.
-pub fn releasable(view: &dyn View, now: Timestamp, heard: Completed) -> Result<Option<Timestamp>, ViewError> {
+pub fn releasable(view: &dyn View, now: Timestamp) -> Result<Option<Timestamp>, ViewError> {
     let Some(superblock) = read::<Superblock>(view, keys::SUPERBLOCK)? else { return Ok(None) };
     let backups = Backups::read(view)?;
     let expired = expired(backups.as_ref(), now);
@@ -218,7 +217,7 @@ pub fn releasable(view: &dyn View, now: Timestamp, heard: Completed) -> Result<O
         // All blocks, but none that is retained for a new dump before the release is applied.
         Timestamp(superblock.newest.0.saturating_add(1))
     } else {
-        expired.max(heard.before).max(backups.unwrap_or_default().completed.before)
+        expired.max(backups.unwrap_or_default().completed.before)
     };
     Ok((!oldest(view, until, 1)?.is_empty()).then_some(until))
 }

@@ -22,7 +22,7 @@ pub(super) mod sorted;
 use self::sorted::{SortProgress, SortedTarget};
 use super::store::keys;
 use super::store::records::{DentryRecord, DirSlot, Superblock, read};
-use super::txn::{Naming, Overlay, Step};
+use super::txn::{Naming, Overlay, Step, Txn};
 use super::{View, ViewError};
 use crate::types::{Cookie, FileKind, FsError, InodeId, Name};
 
@@ -77,6 +77,23 @@ pub(super) fn find(
         }
     }
     Ok(None)
+}
+
+impl Txn<'_> {
+    /// The rule that turns names into cookies.
+    pub(super) fn hash_rule(&mut self) -> Result<HashRule, ViewError> {
+        Ok(HashRule::of(self.founded()?))
+    }
+
+    /// Looks up `name` in the directory `parent`. Returns the cookie and the dentry.
+    pub(super) fn child(
+        &mut self,
+        parent: InodeId,
+        name: &Name,
+    ) -> Result<Option<(Cookie, DentryRecord)>, ViewError> {
+        let rule = self.hash_rule()?;
+        find(&self.records, rule, parent, name)
+    }
 }
 
 /// A holder has no sorted names: the servers change them when they apply its batch.
@@ -175,7 +192,6 @@ pub(super) fn point(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::namespace::Txn;
     use crate::namespace::store::memory::MemoryView;
 
     fn name(text: &str) -> Name {

@@ -1,15 +1,15 @@
 //! Whether an operator has limited the rate of background work, or the rate follows each server's disks.
 //!
-//! Holds: the limit itself is in the orders, where data servers of older releases get it.
+//! Holds: the limit itself is in the orders, where data servers get it.
 
 use serde::{Deserialize, Serialize};
 
 use crate::namespace::ops::nodes;
+use crate::namespace::store::keys;
 use crate::namespace::store::records::{Record, read, records};
-use crate::namespace::store::{keys, level_record};
 use crate::namespace::txn::Step;
 use crate::namespace::{Txn, View, ViewError};
-use crate::types::{FsError, Level, Orders, UpdateReply};
+use crate::types::{FsError, Orders, UpdateReply};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::namespace) struct RateIsAuto(pub(in crate::namespace) bool);
@@ -21,8 +21,7 @@ records! { RateIsAuto = "kind of the rate limit"; }
 /// # Errors
 /// When the view cannot be read.
 pub fn is_rate_auto(view: &dyn View) -> Result<bool, ViewError> {
-    Ok(level_record::level(view)?.0 >= Level::AUTO_RATE
-        && nodes::orders(view)?.rate_max == Orders::default().rate_max
+    Ok(nodes::orders(view)?.rate_max == Orders::default().rate_max
         && read(view, keys::RATE_IS_AUTO)? != Some(RateIsAuto(false)))
 }
 

@@ -349,7 +349,7 @@ fn unstored_in(asker: Requester<'_>, dir: InodeId) -> Step<PastAnswer> {
     }
     let mut unstored = mirrors::unstored(asker.live, dir)?;
     if asker.key.is_some() {
-        unstored.doubtful.fill("a client is cut off or too old: an admin's key shows which".to_owned());
+        unstored.doubtful.fill("a client is cut off: an admin's key shows which".to_owned());
     }
     Ok(PastAnswer::Unstored(unstored))
 }

@@ -27,12 +27,11 @@ use bytes::Bytes;
 
 use self::events::{Event, Events};
 use self::present::Present;
-use super::dentry::{self, HashRule};
 use super::store::keys;
-use super::store::records::{DentryRecord, Inode, Record, Superblock};
+use super::store::records::{Inode, Record, Superblock};
 use super::store::view::{corrupt, scan};
 use super::{Change, ChangeSet, Key, View, ViewError};
-use crate::types::{Cookie, FsError, InodeId, Name, RequestId, SessionId};
+use crate::types::{Cookie, FsError, InodeId, RequestId, SessionId};
 
 /// Why an operation ended early: an error for the caller, or a view that cannot be read.
 #[derive(Debug)]
@@ -475,21 +474,6 @@ impl<'v> Txn<'v> {
         let superblock = self.founded()?;
         superblock.inode_count = superblock.inode_count.saturating_sub(1);
         Ok(())
-    }
-
-    /// The rule that turns names into cookies.
-    pub(super) fn hash_rule(&mut self) -> Result<HashRule, ViewError> {
-        Ok(HashRule::of(self.founded()?))
-    }
-
-    /// Looks up `name` in the directory `parent`. Returns the cookie and the dentry.
-    pub(super) fn child(
-        &mut self,
-        parent: InodeId,
-        name: &Name,
-    ) -> Result<Option<(Cookie, DentryRecord)>, ViewError> {
-        let rule = self.hash_rule()?;
-        dentry::find(&self.records, rule, parent, name)
     }
 }
 

@@ -249,7 +249,7 @@ fn large_or_paused_groups_stay_and_a_fuller_server_gets_none() {
     assert_eq!(after(|_| ()), (true, false));
     assert_eq!(after(|facts| facts.sizes.values_mut().for_each(|size| size.len = 1 << 33)), (false, true));
     assert_eq!(after(|facts| facts.orders.paused.extend([Job::Rebalance])), (false, true));
-    // An older program sends no reports, so a move to it would never end.
+    // A move to a server that sends no reports would never end.
     assert_eq!(after(|facts| facts.takers.retain(|node, _| node.0 != 104)), (false, true));
     assert_eq!(after(|facts| facts.takers.get_mut(&NodeId(104)).unwrap().free /= 2), (false, false));
 }

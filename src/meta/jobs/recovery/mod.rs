@@ -46,7 +46,7 @@ use crate::reads::reader::StateReader;
 use crate::runtime;
 use crate::types::sites::{SiteState, Sites};
 use crate::types::{
-    ClusterMap, Drain, Epoch, FsError, Group, GroupId, Job, Level, NodeId, NodeState, Orders, RecoveryStep,
+    ClusterMap, Drain, Epoch, FsError, Group, GroupId, Job, NodeId, NodeState, Orders, RecoveryStep,
     StorageClass,
 };
 use crate::updates::proposer::Proposer;
@@ -158,9 +158,7 @@ impl Recovery {
 
     /// Commits the order of an operator, or says why not.
     pub(crate) async fn order(&self, order: Order) -> Result<Ordered, RpcError> {
-        if let Order::Limit(rate @ Orders::RATE_MIN..) = order
-            && self.reader.level()? >= Level::AUTO_RATE
-        {
+        if let Order::Limit(rate @ Orders::RATE_MIN..) = order {
             return self.limit_rate(Some(rate)).await;
         }
         self.order_with(order, &[]).await
@@ -317,10 +315,6 @@ impl Recovery {
 
     /// Ends the moves that are complete, and begins the next ones. Returns the time that it took to decide.
     async fn round(&self, settled: &mut Option<Settled>) -> Result<Duration, RpcError> {
-        if self.reader.level()? < Level::RECOVERY {
-            *self.moves.lock() = progress::before_upgrade();
-            return Ok(Duration::ZERO);
-        }
         let (map, sites, facts) = self.facts()?;
         let inputs = self.inputs(&map, &facts)?;
         let is_same =

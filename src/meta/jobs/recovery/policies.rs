@@ -53,7 +53,7 @@ impl Recovery {
         {
             return Ok(Ordered::Refused(
                 "one replica would not survive the loss of a site: give at least 2, or accept that with \
-                 `pohmelfs policy set --one-site` of release 0.6 or later"
+                 `pohmelfs policy set --one-site`"
                     .into(),
             ));
         }

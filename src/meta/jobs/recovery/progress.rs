@@ -18,14 +18,6 @@ fn line(name: &str, state: WorkState) -> WorkStatus {
     WorkStatus { name: name.into(), state, ..WorkStatus::default() }
 }
 
-/// The status lines of the jobs that move groups, for a cluster whose format level is too low for moves.
-pub(super) fn before_upgrade() -> Vec<WorkStatus> {
-    let waits_for = "a newer format level: see `pohmelfs cluster upgrade`";
-    MOVING
-        .map(|job| WorkStatus { waits_for: waits_for.into(), ..line(job.name(), WorkState::Waiting) })
-        .into()
-}
-
 /// The status lines of the jobs that move groups.
 pub(super) fn of_moves(
     map: &ClusterMap,
@@ -154,9 +146,7 @@ pub(super) fn sum(reported: impl Iterator<Item = u64>) -> u64 {
 fn describe(map: &ClusterMap, wait: MoveWait) -> String {
     let (node, why) = match wait {
         MoveWait::Working => return String::new(),
-        MoveWait::Unreported(node) => {
-            (node, "has sent no report: if it runs an older program, upgrade it".into())
-        }
+        MoveWait::Unreported(node) => (node, "has sent no report yet".into()),
         MoveWait::Away(node) => {
             (node, format!("does not answer: start it, or give it up with `pohmelfs cluster remove {node}`"))
         }

@@ -17,7 +17,7 @@ use crate::types::sites::Sites;
 use crate::types::{ClusterMap, DataNode, Epoch, Group, GroupId, NodeId, NodeState, Orders, Timestamp};
 use crate::wire::recovery::{Comparison, Report};
 
-/// How long decisions wait for the first report of a server that is up. Older programs never send one.
+/// How long decisions wait for the first report of a server that is up.
 const FIRST_REPORT: Duration = Duration::from_secs(3);
 /// The time that running data servers need to find a new or restored cluster, and to report.
 const RETURN: Duration = Duration::from_secs(6);

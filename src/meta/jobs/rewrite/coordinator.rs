@@ -21,7 +21,7 @@ use crate::reads::reader::StateReader;
 use crate::runtime;
 use crate::types::pending::PendingStep;
 use crate::types::snapshots::SnapshotStep;
-use crate::types::{FsError, Level, NodeId, RewriteStep, UpdateResult};
+use crate::types::{FsError, NodeId, RewriteStep, UpdateResult};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 use crate::work_division::{Assigned, Division, RewriteRequest};
@@ -68,16 +68,11 @@ impl Coordinator {
         if leader.node == own {
             return while_leading(&self.consensus, leader, Box::pin(self.answer(own, request))).await;
         }
-        if !self.may_followers_rewrite()? || !self.consensus.agrees_with(leader.node) {
+        if !self.consensus.agrees_with(leader.node) {
             return Ok(Assigned { has_job: false, result: None, index: self.consensus.applied() });
         }
         let request = Division::Rewrite(own, request);
         while_leading(&self.consensus, leader, self.peers.divide(leader.node, &request, PATIENCE)).await
-    }
-
-    /// Below this level, the leader may run a program that always rewrites by itself.
-    fn may_followers_rewrite(&self) -> Result<bool, RpcError> {
-        Ok(self.reader.level()? >= Level::SAFEGUARDS)
     }
 
     /// On the leader: answers a request of `node`.
@@ -86,7 +81,7 @@ impl Coordinator {
         let (leader, recovery) = leader.zip(self.recovery.read().clone()).ok_or(RpcError::NoLeader)?;
         let is_tie_breaker = self.consensus.sites().is_some_and(|sites| sites.is_tie_breaker(node));
         if matches!(request, RewriteRequest::Offer(_)) && !is_tie_breaker {
-            let is_alone = self.peers.ids().is_empty() || !self.may_followers_rewrite()?;
+            let is_alone = self.peers.ids().is_empty();
             self.assignment.lock().offer(node, leader.node, leader.term, is_alone, runtime::now());
         }
         let has_job = !is_tie_breaker && self.assignment.lock().holder == Some(node);

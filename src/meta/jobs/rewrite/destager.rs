@@ -21,7 +21,7 @@ use crate::namespace::{self, staged};
 use crate::placement::{Demand, choose_in_sites};
 use crate::runtime::{self, Instant};
 use crate::types::sites::Sites;
-use crate::types::{Claim, ClusterMap, Job, Level, MetaNode, StorageClass};
+use crate::types::{Claim, ClusterMap, Job, MetaNode, StorageClass};
 use crate::wire::RpcError;
 use crate::wire::status::WorkStatus;
 use crate::work_division::RewriteRequest;
@@ -149,7 +149,7 @@ impl Destager {
     async fn backfill(&mut self) -> Result<(), RpcError> {
         let Tools { reader, coordinator, .. } = &self.tools;
         // Until a data server has joined, a restore may still bring extents.
-        if reader.level()? < Level::OLD_EXTENTS || reader.map()?.data.is_empty() {
+        if reader.map()?.data.is_empty() {
             return Ok(());
         }
         let mut backfill = match self.backfill.take() {

@@ -1,7 +1,7 @@
 //! Finds the rewrites: scans the files that have changed, and now and then all files.
 //!
 //! Holds: the state is locked for one page at a time, and for at most a fifth of the time; the queues are
-//! bounded. From format level 6 on, the namespace has a file in its queue, or a crawl in its schedule, until
+//! bounded. The namespace has a file in its queue, or a crawl in its schedule, until
 //! the work is done. Not here: the rules (`namespace/rewrite`), packs (`packer`), and copying (`copier`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,7 +19,7 @@ use crate::namespace::{View, ViewError, pending, tiers};
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::pending::{CrawlSchedule, PendingStep, Queue, Visit};
-use crate::types::{BlockId, Cookie, InodeId, Level, RewriteStep, Timestamp};
+use crate::types::{BlockId, Cookie, InodeId, RewriteStep, Timestamp};
 use crate::wire::RpcError;
 
 /// After reading for this long, the finder pauses. The pause is [`PAUSE_FACTOR`] times as long as the
@@ -484,7 +484,7 @@ impl Finder {
 
     async fn begin_crawl(&mut self, is_urgent: bool) -> Result<(), RpcError> {
         // Until a data server has joined, the cluster stays empty, so that a dump can be restored.
-        if self.reader.level()? >= Level::PACKS && !self.reader.map()?.data.is_empty() {
+        if !self.reader.map()?.data.is_empty() {
             self.coordinator.record(PendingStep::CrawlBegins).await.inspect_err(|_| self.doubt_all())?;
             self.stored = Some(CrawlSchedule::OWED);
             self.saved = None;

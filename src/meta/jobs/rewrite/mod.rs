@@ -49,7 +49,7 @@ use crate::namespace;
 use crate::namespace::rewrite::{Changed, Rewrite, Waste};
 use crate::runtime::{self, Instant, StopSignal, Task};
 use crate::types::{
-    DataNode, Epoch, InodeId, Job, Level, LogIndex, MetaNode, NodeId, Orders, ROOT_INODE, StorageClass,
+    DataNode, Epoch, InodeId, Job, LogIndex, MetaNode, NodeId, Orders, ROOT_INODE, StorageClass,
     StoragePolicy,
 };
 use crate::wire::RpcError;
@@ -240,10 +240,6 @@ impl Rewriter {
     async fn round(&mut self, line: &JobLine) -> Result<bool, RpcError> {
         let shortage = self.tools.coordinator.shortage.clone();
         let is_awaited = std::mem::take(&mut shortage.lock().is_asked);
-        if self.tools.reader.level()? < Level::POLICIES {
-            shortage.lock().exhausted_at = Some(runtime::now());
-            return Ok(false);
-        }
         let (epoch, orders, root) = self.tools.reader.read(|view, epoch| {
             Ok((epoch, namespace::orders(view)?, namespace::tiered_policy_of(view, ROOT_INODE)?))
         })?;

@@ -130,7 +130,7 @@ impl Consensus {
         let of_timers = (leads && shortest < own).then(|| {
             let what = format!(
                 "timers.election_ms_max is {} here, but leases are as short as with {}, because another \
-                 metadata server has that value or an older program",
+                 metadata server has that value",
                 own.as_millis(),
                 shortest.as_millis()
             );

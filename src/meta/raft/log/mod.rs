@@ -9,10 +9,10 @@
 //! of the calls; a write that finds the disk full is repeated until there is room; after any other failed
 //! write, or a failed fsync, all later calls fail. Not here: what an entry means.
 
+mod duplicate;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod lengths;
-mod mirror;
 mod old_pages;
 mod outline;
 mod probe;
@@ -144,10 +144,8 @@ struct State {
     segments: VecDeque<Arc<Segment>>,
     /// Where the next record goes in the last segment.
     tail_len: u32,
-    /// Whether new segments are preallocated with zeros.
-    behind: Behind,
-    /// Whether all segments should have mirrors.
-    is_mirrored: bool,
+    /// Whether all segments should have duplicates.
+    is_duplicated: bool,
     spares: Spares,
     queue: Vec<Chunk>,
     queued_len: usize,
@@ -272,11 +270,10 @@ impl Log {
             cache: VecDeque::new(),
             cache_len: 0,
             applied: LogIndex(0),
-            is_mirrored: found.segments.back().is_some_and(|tail| tail.is_mirrored),
+            is_duplicated: found.segments.back().is_some_and(|tail| tail.is_duplicated),
             segments: found.segments,
             tail_len: found.tail_len,
-            behind: found.behind,
-            spares: Spares::default(),
+            spares: Spares::new(),
             queue: Vec::new(),
             queued_len: 0,
             written: (0, 0),
@@ -296,6 +293,10 @@ impl Log {
             }
         }
         state.want_sync(None);
+        if state.tail().behind == Behind::End {
+            // A segment of version 1 has no room ahead, so it gets no more entries.
+            state.roll(dir);
+        }
         let first = std::mem::take(&mut state.queue);
         state.queued_len = 0;
         let place = SegmentFolder { disk: &*disk, dir, segment_len: options.segment_len };
@@ -465,29 +466,17 @@ impl Log {
         Ok(())
     }
 
-    /// From now on, segments are preallocated with zeros (decision 0006). A new segment begins at once.
-    pub(super) fn room_ahead(&self) -> io::Result<()> {
-        let mut state = self.shared().state.lock();
-        state.check()?;
-        if state.behind == Behind::Room {
-            return Ok(());
-        }
-        state.behind = Behind::Room;
-        state.roll(&self.shared().dir);
-        drop(state);
-        self.shared().wake();
-        Ok(())
+    pub(super) fn is_duplicated(&self) -> bool {
+        self.shared().state.lock().is_duplicated
     }
 
-    pub(super) fn is_mirrored(&self) -> bool {
-        self.shared().state.lock().is_mirrored
-    }
-
-    /// Says whether records are stored twice from now on. `probe` copies the earlier segments, and mirrors
+    /// Says whether records are stored twice from now on. `probe` copies the earlier segments, and duplicates
     /// that are no longer needed go with their segments.
-    pub(super) fn set_mirrored(&self, is_mirrored: bool) {
+    pub(super) fn set_duplicated(&self, is_duplicated: bool) {
         let mut state = self.shared().state.lock();
-        if state.check().is_ok() && std::mem::replace(&mut state.is_mirrored, is_mirrored) != is_mirrored {
+        if state.check().is_ok()
+            && std::mem::replace(&mut state.is_duplicated, is_duplicated) != is_duplicated
+        {
             state.roll(&self.shared().dir);
             drop(state);
             self.shared().wake();
@@ -645,9 +634,9 @@ impl State {
 
     fn roll(&mut self, dir: &Path) {
         let number = self.segments.back().map_or(scan::FIRST_SEGMENT, |tail| tail.number + 1);
-        let spare = self.spares.take(self.is_mirrored);
-        let behind = spare.as_ref().map_or(self.behind, |spare| spare.behind);
-        self.segments.push_back(Arc::new(Segment::new(dir, number, behind, self.is_mirrored)));
+        let spare = self.spares.take(self.is_duplicated);
+        let behind = spare.as_ref().map_or(Behind::Room, |spare| spare.behind);
+        self.segments.push_back(Arc::new(Segment::new(dir, number, behind, self.is_duplicated)));
         self.tail_len = 0;
         let header = record::segment_header(number, behind);
         self.put(|out, _, _| out.extend_from_slice(&header));

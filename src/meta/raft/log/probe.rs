@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::mirror::{self, is_loss};
+use super::duplicate::{self, is_loss};
 use super::record::{SEGMENT_HEADER_LEN, check_segment_header, whole_len};
 use super::scan::{SUFFIX_NEW, Segment};
 use super::{Log, Shared};
@@ -123,7 +123,7 @@ fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
 fn lost_copies(shared: &Shared) -> io::Result<Vec<(Arc<Segment>, PathBuf)>> {
     let (segments, synced, copy_count) = {
         let state = shared.state.lock();
-        (state.segments.clone(), state.synced, 1 + usize::from(state.is_mirrored))
+        (state.segments.clone(), state.synced, 1 + usize::from(state.is_duplicated))
     };
     let mut lost = Vec::new();
     for segment in segments.iter().filter(|segment| segment.number <= synced.0) {
@@ -138,7 +138,7 @@ fn lost_copies(shared: &Shared) -> io::Result<Vec<(Arc<Segment>, PathBuf)>> {
                 check_segment_header(&file.read_at(0, SEGMENT_HEADER_LEN)?, segment.number).is_ok()
             })
         };
-        for path in mirror::copies(&segment.path).into_iter().take(copy_count) {
+        for path in duplicate::copies(&segment.path).into_iter().take(copy_count) {
             match shared.disk.open(&path).and_then(is_whole) {
                 Ok(true) => {}
                 Err(error) if !is_loss(&error) => return Err(at(&path)(error)),
@@ -206,13 +206,13 @@ fn save(shared: &Shared, segment: &Segment, path: &Path) -> io::Result<()> {
         is_whole.then_some(bytes).ok_or_else(|| io::Error::other("it was damaged, emptied or overwritten"))
     };
     let bytes = read(segment.file()?).or_else(|error| {
-        let copies = mirror::copies(&segment.path);
+        let copies = duplicate::copies(&segment.path);
         copies.iter().find_map(|copy| read(&*disk.open(copy).ok()?).ok()).ok_or(error)
     });
     let saved = disk.replace(path, &making, &bytes.map_err(at(&segment.path))?);
     // A partial copy must not take the room of the log. If it cannot be removed, the next start does that.
     saved.inspect_err(|_| drop(disk.unlink(&making))).map_err(at(path))?;
-    if segment.is_mirrored || path == segment.path {
+    if segment.is_duplicated || path == segment.path {
         logs::error!(
             segment = %path.display(),
             "a file of the raft log was removed or damaged, and is written again: check this disk, and let only the server remove these files"

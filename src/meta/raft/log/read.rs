@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::record::{self, EntryId, LogRecord, StoredEntry};
 use super::scan::{EntrySlot, Segment};
-use super::{Log, READ_LEN_MAX, State, mirror};
+use super::{Log, READ_LEN_MAX, State, duplicate};
 use crate::raft::types::WAY_OUT;
 use crate::runtime;
 use crate::runtime::disk::{Disk, DiskFile};
@@ -139,7 +139,7 @@ fn read_runs(disk: &dyn Disk, runs: &[Run]) -> io::Result<Vec<StoredEntry>> {
     for run in runs {
         entries.extend(read_run(run.segment.file()?, run).or_else(|error| {
             run.segment.is_suspect.store(true, Ordering::Relaxed);
-            let copies = mirror::copies(&run.segment.path);
+            let copies = duplicate::copies(&run.segment.path);
             copies.iter().find_map(|path| read_run(&*disk.open(path).ok()?, run).ok()).ok_or(error)
         })?);
     }

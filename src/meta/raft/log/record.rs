@@ -128,10 +128,9 @@ const KIND_MEMBERSHIP: u8 = 4;
 const KIND_OLD_PAGES: u8 = 5;
 
 /// Says what follows the last record in a segment file.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Behind {
     /// The end of the file (version 1).
-    #[default]
     End,
     /// Zeros: room for more records (version 2).
     Room,

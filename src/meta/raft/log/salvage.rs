@@ -8,7 +8,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::mirror::Best;
+use super::duplicate::Best;
 use super::record::{self, Behind, LogRecord, SEGMENT_HEADER_LEN, StoredEntry};
 use super::scan::{next, number_in, path};
 use crate::runtime::disk::Disk;

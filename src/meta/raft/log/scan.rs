@@ -3,7 +3,7 @@
 //!
 //! The scan changes nothing: it only notes what a crash has left, and [`tidy`] removes that once the server
 //! is certain to start.
-//! Of a segment with a mirror, the scan reads the better copy (`mirror`).
+//! Of a segment with a duplicate, the scan reads the better copy (`duplicate`).
 //! Holds: any damage is an error that names the file. The one exception is an unfinished write at the end of
 //! the newest segment, which `tidy` cuts off. A bad record counts as an unfinished write if its end is
 //! missing or still consists of preallocated zeros. It also counts as one if the machine has rebooted since
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use super::mirror::{self, Best, Repair, SUFFIX_MIRROR};
+use super::duplicate::{self, Best, Repair, SUFFIX_DUPLICATE};
 use super::record::{self, Bad, Behind, EntryId, HardState, LogRecord, SEGMENT_HEADER_LEN};
 use crate::StoreError;
 use crate::raft::types::WAY_OUT;
@@ -35,14 +35,14 @@ pub(super) struct Segment {
     pub(super) behind: Behind,
     /// The length of the file, including the preallocated zeros. The writer keeps it up to date.
     pub(super) room: AtomicU32,
-    /// True if `file` writes to a mirror too.
-    pub(super) is_mirrored: bool,
+    /// True if `file` writes to a duplicate too.
+    pub(super) is_duplicated: bool,
     /// True until `probe` has found the copies whole, or has mended them.
     pub(super) is_suspect: AtomicBool,
 }
 
 impl Segment {
-    pub(super) fn new(dir: &Path, number: u64, behind: Behind, is_mirrored: bool) -> Self {
+    pub(super) fn new(dir: &Path, number: u64, behind: Behind, is_duplicated: bool) -> Self {
         let path = path(dir, number);
         let none = || AtomicU32::new(0);
         Self {
@@ -52,7 +52,7 @@ impl Segment {
             len: none(),
             behind,
             room: none(),
-            is_mirrored,
+            is_duplicated,
             is_suspect: false.into(),
         }
     }
@@ -99,8 +99,6 @@ pub(super) struct ScannedLog {
     pub(super) segments: VecDeque<Arc<Segment>>,
     /// The offset at which the records of the last segment end.
     pub(super) tail_len: u32,
-    /// What follows the records of a segment in a new file.
-    pub(super) behind: Behind,
     /// True if an unfinished write follows the records of the last segment.
     is_torn: bool,
     /// Files that the log does not need.
@@ -139,7 +137,7 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, boot: u128) -> Result<ScannedLog
             found.leftovers.push(path);
         } else if suffix == SUFFIX_BEGUN {
             begun.extend(u64::from_str_radix(stem, 16));
-        } else if suffix == SUFFIX || suffix == SUFFIX_MIRROR {
+        } else if suffix == SUFFIX || suffix == SUFFIX_DUPLICATE {
             let number = u64::from_str_radix(stem, 16)
                 .map_err(|_| damaged(&path, 0, "its name is not a segment number"))?;
             files.push((number, path));
@@ -179,7 +177,8 @@ pub(super) fn tidy(disk: &dyn Disk, dir: &Path, found: &ScannedLog) -> Result<()
         repair.run(disk, &temporary).map_err(io_error("writing", &repair.path))?;
     }
     for segment in &found.segments {
-        let file = mirror::open(disk, &segment.path, segment.is_mirrored, |path| disk.open_to_write(path));
+        let file =
+            duplicate::open(disk, &segment.path, segment.is_duplicated, |path| disk.open_to_write(path));
         let file = file.map_err(io_error("opening", &segment.path))?;
         segment.file.get_or_init(|| file);
     }
@@ -226,7 +225,7 @@ fn begun_path(dir: &Path, number: u64) -> PathBuf {
 /// The number of the segment whose existence a file of this name proves.
 pub(super) fn number_in(name: &std::ffi::OsStr) -> Option<u64> {
     let (stem, suffix) = name.to_str()?.rsplit_once('.')?;
-    if [SUFFIX, SUFFIX_MIRROR, SUFFIX_BEGUN].contains(&suffix) {
+    if [SUFFIX, SUFFIX_DUPLICATE, SUFFIX_BEGUN].contains(&suffix) {
         u64::from_str_radix(stem, 16).ok()
     } else {
         None
@@ -252,10 +251,10 @@ fn scan_segment(
     is_last: bool,
 ) -> Result<(), StoreError> {
     let path = path(dir, number);
-    let Best { bytes, is_mirrored, repair } =
+    let Best { bytes, is_duplicated, repair } =
         Best::read(disk, &path, number).map_err(io_error("reading", &path))?;
     let behind = record::check_segment_header(&bytes, number).map_err(|e| damaged(&path, 0, &e))?;
-    let segment = Segment::new(dir, number, behind, is_mirrored);
+    let segment = Segment::new(dir, number, behind, is_duplicated);
     match repair {
         Some(repair) => found.repairs.push(repair),
         // A log that cannot be written is refused before anything has changed.
@@ -318,7 +317,6 @@ fn scan_segment(
     segment.len.store(found.tail_len, Ordering::Relaxed);
     let room = u32::try_from(room).map_err(|_| damaged(&path, end, "it is longer than 4 GiB"))?;
     segment.room.store(room, Ordering::Relaxed);
-    found.behind = if behind == Behind::End { Behind::End } else { Behind::Room };
     found.segments.push_back(Arc::new(segment));
     Ok(())
 }

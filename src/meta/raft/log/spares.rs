@@ -10,24 +10,29 @@ use std::sync::Arc;
 
 use super::record::{Behind, PAGE_LEN};
 use super::scan::{SUFFIX_NEW, Segment};
-use super::{Log, Shared, mirror, old_pages};
+use super::{Log, Shared, duplicate, old_pages};
 use crate::runtime;
 use crate::runtime::disk::{Disk, DiskFile};
 
 /// The spares of a log.
-#[derive(Default)]
+
 pub(super) struct Spares {
-    /// The kind and salt of the segments that reuse a file. `None` while the format level forbids reuse.
-    behind: Option<Behind>,
+    /// The kind and salt of the segments that reuse a file.
+    behind: Behind,
     /// No spare is added once they have this many bytes together.
     len_max: u64,
     ready: Vec<Spare>,
 }
 
 impl Spares {
+    pub(super) fn new() -> Self {
+        let [salt @ .., _, _, _, _] = runtime::random_u64().to_le_bytes();
+        Self { behind: Behind::OldPages { salt: u32::from_le_bytes(salt) }, len_max: 0, ready: Vec::new() }
+    }
+
     /// Takes a spare that has as many copies as the new segment.
-    pub(super) fn take(&mut self, is_mirrored: bool) -> Option<Spare> {
-        self.ready.pop_if(|spare| spare.is_mirrored == is_mirrored)
+    pub(super) fn take(&mut self, is_duplicated: bool) -> Option<Spare> {
+        self.ready.pop_if(|spare| spare.is_duplicated == is_duplicated)
     }
 
     fn total_len(&self) -> u64 {
@@ -35,11 +40,11 @@ impl Spares {
     }
 }
 
-/// The file of a purged segment, with its mirror if it had one.
+/// The file of a purged segment, with its duplicate if it had one.
 pub(super) struct Spare {
     /// The path that the segment had.
     path: PathBuf,
-    is_mirrored: bool,
+    is_duplicated: bool,
     len: u32,
     pub(super) behind: Behind,
     /// The checksums of the pages, which are the same in both copies.
@@ -62,22 +67,15 @@ impl Spare {
 }
 
 impl Log {
-    /// From now on, new segments may reuse the files of purged ones.
-    pub(in super::super) fn allow_reuse(&self) {
-        let [salt @ .., _, _, _, _] = runtime::random_u64().to_le_bytes();
-        let mut state = self.shared().state.lock();
-        state.spares.behind.get_or_insert(Behind::OldPages { salt: u32::from_le_bytes(salt) });
-    }
-
     /// Lets spares wait up to about `len_max` bytes. Removes those beyond that, and those that have another
     /// number of copies than new segments.
     pub(in super::super) async fn limit_spares(&self, len_max: u64) {
         let surplus: Vec<Spare> = {
             let mut state = self.shared().state.lock();
-            let is_mirrored = state.is_mirrored;
+            let is_duplicated = state.is_duplicated;
             let mut kept_len = 0;
             let is_surplus = |spare: &mut Spare| {
-                let is_kept = spare.is_mirrored == is_mirrored && kept_len < len_max;
+                let is_kept = spare.is_duplicated == is_duplicated && kept_len < len_max;
                 if is_kept {
                     kept_len += u64::from(spare.len);
                 }
@@ -112,27 +110,27 @@ pub(super) fn retire(shared: &Shared, segment: Arc<Segment>) {
             }
         }
     }
-    remove(disk, &mirror::copies(&path));
+    remove(disk, &duplicate::copies(&path));
 }
 
 /// The kind of segment that would reuse the files of `segment`, if the log has use for them.
 fn wanted(shared: &Shared, segment: &Segment) -> Option<Behind> {
     let state = shared.state.lock();
     let has_room = state.spares.total_len() < state.spares.len_max;
-    let is_wanted = has_room && !state.closing && segment.is_mirrored == state.is_mirrored;
-    if is_wanted { state.spares.behind } else { None }
+    let is_wanted = has_room && !state.closing && segment.is_duplicated == state.is_duplicated;
+    is_wanted.then_some(state.spares.behind)
 }
 
 /// Reads the files of `segment`, and gives them the names of spares. `None` if they cannot be reused.
 fn set_aside(shared: &Shared, segment: &Segment, behind: Behind) -> io::Result<Option<Spare>> {
     let disk = &shared.disk;
-    let Segment { path, is_mirrored, .. } = segment;
-    let copies = mirror::copies(path);
-    let copies = &copies[..=usize::from(*is_mirrored)];
+    let Segment { path, is_duplicated, .. } = segment;
+    let copies = duplicate::copies(path);
+    let copies = &copies[..=usize::from(*is_duplicated)];
     let sums_of = |copy: &PathBuf| old_pages::sums_of(&*disk.open(copy)?);
     let Some(sums) = sums_of(path)? else { return Ok(None) };
     let Ok(len) = u32::try_from(sums.len() * PAGE_LEN) else { return Ok(None) };
-    if *is_mirrored && sums_of(&copies[1])?.as_ref() != Some(&sums) {
+    if *is_duplicated && sums_of(&copies[1])?.as_ref() != Some(&sums) {
         return Ok(None);
     }
     for copy in copies {
@@ -140,7 +138,7 @@ fn set_aside(shared: &Shared, segment: &Segment, behind: Behind) -> io::Result<O
     }
     // If a power cut brought the old name back, the overwritten file would be a damaged segment.
     disk.sync_dir(&shared.dir)?;
-    Ok(Some(Spare { path: path.clone(), is_mirrored: *is_mirrored, len, behind, sums }))
+    Ok(Some(Spare { path: path.clone(), is_duplicated: *is_duplicated, len, behind, sums }))
 }
 
 fn spare_path(copy: &Path) -> PathBuf {
@@ -151,7 +149,7 @@ fn spare_path(copy: &Path) -> PathBuf {
 
 /// Removes the spare of the segment that was at `path`.
 fn remove_spare(disk: &dyn Disk, path: &Path) {
-    remove(disk, &mirror::copies(path).map(|copy| spare_path(&copy)));
+    remove(disk, &duplicate::copies(path).map(|copy| spare_path(&copy)));
 }
 
 fn remove(disk: &dyn Disk, paths: &[PathBuf]) {

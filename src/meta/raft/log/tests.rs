@@ -10,7 +10,7 @@ use super::*;
 use crate::runtime::disk::{MemoryDisk, RealDisk};
 
 mod crash;
-mod mirrors;
+mod duplicates;
 mod reuse;
 
 const OPTIONS: LogOptions = LogOptions { cache_len: 1 << 20, segment_len: 128 << 10 };
@@ -32,11 +32,8 @@ fn open(dir: &Path, options: LogOptions) -> Result<Log, StoreError> {
     open_in_boot(dir, options, boot_id())
 }
 
-/// Opens a log that preallocates its segments, as a server's log does once the format level allows it.
 fn open_in_boot(dir: &Path, options: LogOptions, boot: u128) -> Result<Log, StoreError> {
-    let log = Log::open_in_boot(Arc::new(RealDisk), dir, options, boot)?;
-    log.room_ahead().unwrap();
-    Ok(log)
+    Log::open_in_boot(Arc::new(RealDisk), dir, options, boot)
 }
 
 fn boot_id() -> u128 {
@@ -448,34 +445,30 @@ async fn a_file_grows_by_many_entries_at_a_time() {
     }
 }
 
-/// Segments end with their last record until the cluster allows preallocation. After that, the log still
-/// reads the older segments as they are.
+/// A segment of version 1 must end with its last record, so new entries go into a new segment.
 #[tokio::test]
-async fn segments_are_not_preallocated_until_that_is_allowed() {
+async fn a_segment_without_room_is_read_and_gets_no_more_entries() {
     let dir = TempDir::new().unwrap();
-    let plain = || Log::open(Arc::new(RealDisk), dir.path(), SMALL).unwrap();
-    let log = plain();
-    append(&log, entries(0..30)).await;
-    let bytes = segments(dir.path()).iter().map(|path| fs::metadata(path).unwrap().len()).sum::<u64>();
-    assert_eq!(bytes, log.len());
+    let at = |bytes: &[u8]| record::RecordPosition {
+        number: scan::FIRST_SEGMENT,
+        behind: Behind::End,
+        offset: u32::try_from(bytes.len()).unwrap(),
+    };
+    let mut old = record::segment_header(scan::FIRST_SEGMENT, Behind::End);
+    let place = at(&old);
+    record::put_state(&mut old, &HardState::default(), place, 0);
+    for entry in entries(0..3) {
+        let place = at(&old);
+        record::put_entry(&mut old, &entry, place, 0);
+    }
+    fs::write(scan::path(dir.path(), scan::FIRST_SEGMENT), &old).unwrap();
+    let log = open(dir.path(), SMALL).unwrap();
+    append(&log, entries(3..5)).await;
     log.close();
-    let log = plain();
-    append(&log, entries(30..31)).await;
-    log.room_ahead().unwrap();
-    append(&log, entries(31..32)).await;
-    log.close();
-    let (last, before) =
-        segments(dir.path()).split_last().map(|(last, rest)| (last.clone(), rest.to_vec())).unwrap();
-    let versions = before.iter().map(|path| fs::read(path).unwrap()[8]);
-    assert!(versions.into_iter().all(|version| version == 1));
-    assert_eq!(fs::read(&last).unwrap()[8], 2);
-    assert_eq!(fs::metadata(&last).unwrap().len(), u64::from(SMALL.segment_len).next_multiple_of(4096));
-    // New segments are preallocated after a restart too.
-    let log = plain();
-    append(&log, entries(32..60)).await;
-    log.close();
-    assert_eq!(fs::read(segments(dir.path()).last().unwrap()).unwrap()[8], 2);
-    assert_eq!(all(&plain()).await, entries(0..60));
+    let files = Vec::from_iter(segments(dir.path()).iter().map(|path| fs::read(path).unwrap()));
+    assert_eq!(Vec::from_iter(files.iter().map(|bytes| bytes[8])), [1, 2]);
+    assert!(files[0].starts_with(&old) && files[0].len() < old.len() + 256, "only the marks are added");
+    assert_eq!(all(&open(dir.path(), SMALL).unwrap()).await, entries(0..5));
 }
 
 /// After a failed write, nothing is reported as written. Otherwise a lost entry could be acknowledged.

@@ -27,7 +27,7 @@ use tokio::sync::Notify;
 
 use super::record::Behind;
 use super::scan::{SUFFIX_NEW, Segment, note_begun};
-use super::{Chunk, Shared, closed, mirror, spares};
+use super::{Chunk, Shared, closed, duplicate, spares};
 use crate::runtime;
 use crate::runtime::disk::{self, Disk, DiskFile};
 
@@ -237,7 +237,7 @@ pub(super) fn write(to: &SegmentFolder<'_>, chunk: &Chunk, before: Before) -> io
     if !chunk.creates {
         return write_behind(to, segment.file()?, chunk, offset, before);
     }
-    let file = mirror::open(to.disk, &segment.path, segment.is_mirrored, |path| {
+    let file = duplicate::open(to.disk, &segment.path, segment.is_duplicated, |path| {
         let spare = chunk.spare.as_ref().map(|spare| spare.open(to.disk, path)).transpose()?;
         let (making, file, room) = match spare.flatten() {
             Some(opened) => opened,

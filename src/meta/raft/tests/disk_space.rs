@@ -69,16 +69,14 @@ async fn a_log_that_is_too_long_is_cut() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_voter_reports_its_log_until_there_is_room_for_a_mirror() {
+async fn a_single_voter_reports_its_log_until_there_is_room_for_a_duplicate() {
     let cluster = Cluster::single().await;
     let consensus = cluster.consensus(1);
     let room = |free| Room { total: 1 << 40, free, reserve: 2 << 30, ..Room::default() };
     let is_told = || consensus.troubles().iter().any(|trouble| trouble.code() == HealthCode::MetaDiskLow);
     until_room(&cluster, room(1 << 30)).await;
-    assert!(!is_told(), "the format level allows no mirror yet");
-    consensus.allow_log_mirrors();
     until("the report", || is_told().then_some(())).await;
     until_room(&cluster, room(8 << 30)).await;
-    until("the mirror", || consensus.shared.log.is_mirrored().then_some(())).await;
+    until("the duplicate", || consensus.shared.log.is_duplicated().then_some(())).await;
     assert!(!is_told());
 }

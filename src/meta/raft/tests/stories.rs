@@ -558,33 +558,3 @@ async fn a_leader_without_followers_does_not_say_that_it_leads() {
     })
     .await;
 }
-
-/// If entries are missing between a server's state and the start of its log, the server gets the state from
-/// the leader. Such a gap arises when a power cut destroys the view and the newest snapshot is damaged. The
-/// server then falls back to the previous snapshot, but the log no longer reaches back that far.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_state_that_is_behind_its_log_comes_back_from_the_leader() {
-    let cluster = Cluster::running(small).await;
-    for i in 0..300 {
-        while !cluster.propose(&format!("command {i}")).await {}
-    }
-    cluster.until_purged(LogIndex(200)).await;
-    let leader = cluster.leader().await;
-    let victim = leader % 3 + 1;
-    cluster.kill(victim);
-    let mut left = 0;
-    for file in std::fs::read_dir(cluster.dir(victim).join("state")).unwrap() {
-        let path = file.unwrap().path();
-        let index = u64::from_str_radix(path.file_stem().unwrap().to_str().unwrap(), 16);
-        if index.is_ok_and(|index| index < 150) {
-            left += 1;
-        } else {
-            std::fs::remove_file(path).unwrap();
-        }
-    }
-    assert!(left > 0, "an old snapshot is there");
-    cluster.start(victim).await;
-    cluster.until_state(victim, RaftState::Follower).await;
-    let applied = set(&cluster.agreed().await);
-    assert!((0..300).all(|i| applied.contains(&format!("command {i}"))));
-}

@@ -7,7 +7,7 @@ use super::*;
 use crate::runtime::disk::{CrashKeeps, MemoryDisk};
 use crate::state::page::RecordPage;
 use crate::state::section::Sections;
-use crate::state::table::{MIRROR, Pages, Pointer, SUFFIX, SsTable};
+use crate::state::table::{DUPLICATE, Pages, Pointer, SUFFIX, SsTable};
 use crate::state::transfer::TransferStep;
 
 fn in_memory() -> (Arc<MemoryDisk>, TestFolder) {
@@ -36,7 +36,7 @@ fn overwrite(model: &mut Model, rng: &mut Rng, count: usize) {
 }
 
 /// Sends up to `count_max` messages, and installs the snapshot if that was all. Returns their bytes.
-fn send(leader: &State, follower: &State, count_max: usize) -> Result<usize, StoreError> {
+pub(super) fn send(leader: &State, follower: &State, count_max: usize) -> Result<usize, StoreError> {
     let snapshot = leader.current_snapshot()?.unwrap();
     let mut difference = leader.difference(&snapshot.id, &snapshot.path)?.unwrap();
     let mut answer = Vec::new();
@@ -53,7 +53,7 @@ fn send(leader: &State, follower: &State, count_max: usize) -> Result<usize, Sto
     Ok(len)
 }
 
-fn assert_is_tidy(place: &TestFolder, state: &State) {
+pub(super) fn assert_is_tidy(place: &TestFolder, state: &State) {
     let ids =
         std::collections::BTreeSet::from_iter(place.names("tables").iter().map(|name| name[..16].to_owned()));
     assert_eq!(ids.len(), state.core().base().unwrap().sections.ids().count());
@@ -141,7 +141,7 @@ fn changes_that_are_applied_during_a_checkpoint_stay() {
     model.assert_equals(&open(dir.path()));
 }
 
-/// Goes from a snapshot of one file to checkpoints, and receives that of `leader`. Sets `kept` to the index
+/// Builds checkpoints, and receives that of `leader`. Sets `kept` to the index
 /// up to which the log may be purged.
 fn story(place: &TestFolder, model: &Model, leader: &State, kept: &mut u64) -> Result<(), StoreError> {
     let apply =
@@ -155,9 +155,9 @@ fn story(place: &TestFolder, model: &Model, leader: &State, kept: &mut u64) -> R
     state.shutdown();
     drop(state);
     let state = State::open(place.config())?;
-    state.set_mirrored(true);
+    state.set_duplicated(true);
     *kept = state.build_snapshot()?.position.index.0;
-    state.set_mirrored(false);
+    state.set_duplicated(false);
     apply(&state, 3)?;
     state.freeze()?;
     send(leader, &state, usize::MAX).map(|_| *kept = model.index())
@@ -404,27 +404,27 @@ fn a_damaged_table_is_never_served_and_only_its_section_is_fetched() {
 }
 
 #[test]
-fn a_server_with_mirrors_mends_its_tables_itself() {
+fn a_server_with_duplicates_mends_its_tables_itself() {
     without_threads(|| {
         let (disk, place) = in_memory();
         let (model, _) = grown(500);
         let mut state = place.open();
         let sections = checkpoint(&state, &model);
-        state.set_mirrored(true);
+        state.set_duplicated(true);
         state.tend().unwrap();
         for (suffix, is_removed) in
-            [(SUFFIX, false), (MIRROR, false), (SUFFIX, true), (MIRROR, true), (SUFFIX, false)]
+            [(SUFFIX, false), (DUPLICATE, false), (SUFFIX, true), (DUPLICATE, true), (SUFFIX, false)]
         {
             drop(state);
             for path in sections.tables().map(|table| table.path().with_extension(suffix)) {
                 if is_removed { disk.unlink(&path).unwrap() } else { disk.flip(&path, 9, 1) }
             }
             state = place.open();
-            state.set_mirrored(true);
+            state.set_duplicated(true);
             model.assert_equals(&state);
             state.core().verify_tables().unwrap();
         }
-        state.set_mirrored(false);
+        state.set_duplicated(false);
         state.core().verify_tables().unwrap();
         assert_eq!(place.names("tables").len(), sections.ids().count());
     });
@@ -434,21 +434,21 @@ fn a_server_with_mirrors_mends_its_tables_itself() {
 fn a_verification_finds_damage_that_the_page_cache_hides() {
     without_threads(|| {
         for (has_tables, suffix) in
-            [(true, SUFFIX), (true, MIRROR), (true, "snap"), (true, "base"), (false, "snap")]
+            [(true, SUFFIX), (true, DUPLICATE), (true, "snap"), (true, "base"), (false, "snap")]
         {
             let (disk, place) = in_memory();
             let (model, _) = grown(100);
             let state = place.open();
-            state.set_mirrored(suffix == MIRROR);
+            state.set_duplicated(suffix == DUPLICATE);
             model.replay(&state);
-            let built = if has_tables { state.core().build_checkpoint() } else { state.build_snapshot() };
+            let built = if has_tables { state.build_snapshot() } else { Ok(keep_one_file(&state)) };
             let mut files = disk.files_below(&place.dir).into_iter();
             let path = files.find(|path| path.to_string_lossy().ends_with(suffix)).unwrap();
             let whole = disk.read(&path).unwrap();
             disk.rot(&path, whole.len() / 2);
             assert!(disk.read(&path).unwrap() == whole && disk.read_uncached(&path).unwrap() != whole);
             // A table is mended, and any other file gives way to a new snapshot.
-            let is_table = [SUFFIX, MIRROR].contains(&suffix);
+            let is_table = [SUFFIX, DUPLICATE].contains(&suffix);
             assert_eq!(state.is_whole(&built.unwrap().path).unwrap(), is_table, "{suffix}");
             assert!(!is_table || disk.read_uncached(&path).unwrap() == whole, "{suffix}");
         }
@@ -456,7 +456,7 @@ fn a_verification_finds_damage_that_the_page_cache_hides() {
 }
 
 #[test]
-fn mirrors_wait_until_the_disk_has_room_for_them() {
+fn duplicates_wait_until_the_disk_has_room_for_them() {
     without_threads(|| {
         let (disk, place) = in_memory();
         let (model, _) = grown(3000);
@@ -465,7 +465,7 @@ fn mirrors_wait_until_the_disk_has_room_for_them() {
         let ample = state.room().unwrap();
         for (total, copies) in [(ample.total - ample.free + sections.disk_bytes() / 2, 1), (ample.total, 2)] {
             disk.set_total(total);
-            state.set_mirrored(true);
+            state.set_duplicated(true);
             state.tend().unwrap();
             assert_eq!(place.names("tables").len(), copies * sections.ids().count());
         }
@@ -525,8 +525,10 @@ fn checkpoints_begin_with_their_level_and_prefetched_commands_read_nothing() {
         for level in 2..=6 {
             apply(level.into(), &commands(vec![Op::RaiseLevel(Level(level))]));
             let built = state.build_snapshot().unwrap();
-            assert_eq!(snapshot::verify(&*disk, &built.path).is_ok(), level < 6);
-            assert_eq!(state.difference(&built.id, &built.path).unwrap().is_none(), level < 6);
+            assert!(
+                state.difference(&built.id, &built.path).unwrap().is_some(),
+                "a checkpoint at level {level}"
+            );
         }
         let close = |session| Op::Client {
             session: SessionId(session),
@@ -537,7 +539,7 @@ fn checkpoints_begin_with_their_level_and_prefetched_commands_read_nothing() {
         };
         let next = commands(vec![close(1), close(2)]);
         let hash = state.hash();
-        let trial = || prefetch::run(&memory::ApplyView { core: state.core() }, next.iter().collect());
+        let trial = || prefetch::run(&read_path::ApplyView { core: state.core() }, next.iter().collect());
         trial();
         state.core().tables.cache.keep_only(&[].into());
         assert!(trial() > 0 && state.hash() == hash);
@@ -593,7 +595,7 @@ async fn a_scan_that_misses_a_top_or_a_page_begins_again() {
     let dir = TempDir::new().unwrap();
     let (model, _) = grown(100);
     let state = State::open(config(dir.path())).unwrap();
-    state.set_mirrored(false);
+    state.set_duplicated(false);
     let path = checkpoint(&state, &model).0[0].tables[0].path();
     let bytes = fs::read(&path).unwrap();
     for missed in ["the top", "a page"] {

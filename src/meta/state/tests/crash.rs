@@ -48,8 +48,7 @@ fn leaders_snapshot() -> Vec<u8> {
     (0..8 + 8 + 3 + 3 + 2 + 5).for_each(|_| model.grow(&mut rng, 12, 300));
     let state = place.open();
     model.replay(&state);
-    let snapshot = state.build_snapshot().unwrap();
-    place.disk.read(&snapshot.path).unwrap()
+    one_file(&state).1
 }
 
 fn come_back(place: &TestFolder, model: &Model, kept: u64, what: &str) {

@@ -6,9 +6,8 @@ use super::position;
 use crate::golden::check;
 use crate::runtime::disk::{Disk, MemoryDisk};
 use crate::state::manifest::{LEGACY_VERSION, Manifest};
-use crate::state::packing::SnapshotPacking;
 use crate::state::record::{StateStamp, Tally, seal, unseal};
-use crate::state::snapshot::{SnapshotReader, SnapshotWriter};
+use crate::state::snapshot::SnapshotReader;
 use crate::state::{legacy, snapshot};
 use crate::types::{Level, codec};
 
@@ -24,20 +23,15 @@ fn stamp() -> StateStamp {
 fn golden_snapshot() {
     let disk = MemoryDisk::new();
     let path = Path::new("/snapshot");
-    let sample = |name: &str, packing| {
-        let mut writer = SnapshotWriter::create(&disk, path, &stamp(), packing).unwrap();
-        RECORDS.iter().for_each(|(key, value)| writer.add(key, value).unwrap());
-        writer.finish().unwrap();
+    let sample = |name: &str, is_packed| {
+        disk.create(path).unwrap().write_at(&snapshot::file_of(&stamp(), &RECORDS, is_packed), 0).unwrap();
         assert_eq!(snapshot::verify(&disk, path).ok(), Some((stamp(), Level::FIRST)));
         let mut reader = SnapshotReader::open(&disk, path).ok().unwrap();
         assert_eq!(reader.block().ok().flatten().map(|records| records.len()), Some(2));
         (name.to_owned(), disk.read(path).unwrap())
     };
-    let samples = [
-        ("a snapshot of two records", SnapshotPacking::Plain),
-        ("a snapshot of two records, packed", SnapshotPacking::Lz4),
-    ];
-    check("snapshot", samples.map(|(name, packing)| sample(name, packing)).to_vec());
+    let samples = [("a snapshot of two records", false), ("a snapshot of two records, packed", true)];
+    check("snapshot", samples.map(|(name, is_packed)| sample(name, is_packed)).to_vec());
 }
 
 #[test]
@@ -91,9 +85,12 @@ fn a_snapshot_of_a_level_that_is_not_known_is_refused() {
     let found = Op::Found { cluster: ClusterId(1), hash_seed: 2, layout: Layout::default() };
     let state = State::open(super::config(newer.path())).unwrap();
     state.apply(&[entry(1, found.clone()), entry(2, Op::RaiseLevel(Level(2)))]).unwrap();
-    let built = state.build_snapshot().unwrap();
+    let built = super::keep_one_file(&state);
 
-    let before = crate::state::StateConfig { levels: LevelRange::BEFORE, ..super::config(older.path()) };
+    let before = crate::state::StateConfig {
+        levels: LevelRange { last: Level::FIRST, ..LevelRange::OURS },
+        ..super::config(older.path())
+    };
     let old = State::open(before.clone()).unwrap();
     old.apply(&[entry(1, found)]).unwrap();
     let hash = old.hash();

@@ -286,33 +286,6 @@ fn a_lost_page_is_found_by_the_start_of_a_small_state_and_soon_after_that_of_a_l
     }
 }
 
-#[test]
-fn a_snapshot_copies_unchanged_partitions_from_the_last_one_unless_that_is_damaged() {
-    places::without_threads(|| {
-        let place = TestFolder::on(Arc::new(MemoryDisk::new()));
-        let state = State::open(StateConfig { cache_bytes: 0, ..place.config() }).unwrap();
-        let mut model = Model::new();
-        let mut rng = Rng(4);
-        let mut build = |count, packing| {
-            model.grow(&mut rng, count, 5000);
-            model.replay(&state);
-            let built = state.core().build_snapshot(packing).unwrap();
-            assert!(state.is_whole(&built.path).unwrap() && built.hash == state.hash().1);
-            built
-        };
-        build(5000, SnapshotPacking::Plain);
-        let last = build(3, SnapshotPacking::Lz4);
-        place.disk.open_to_write(&last.path).unwrap().write_at(b"damage", last.len / 2).unwrap();
-        place.disk.unlink(&build(0, SnapshotPacking::Lz4).path).unwrap();
-        build(3, SnapshotPacking::Lz4);
-        build(3, SnapshotPacking::Lz4);
-        // Without pages, only the last snapshot has the records.
-        lose_pages(&*state.core().memory.read().engine.as_ref().unwrap().runs.store, usize::MAX);
-        build(0, SnapshotPacking::Lz4);
-        assert!(state.read(|view| collect(view, b"", b"\xff")).is_err() && state.status().failure.is_some());
-    });
-}
-
 /// No writer runs here, so nothing reads ahead: the reader is the first to meet the page.
 #[test]
 fn damage_in_a_page_that_was_not_verified_yet_is_never_served() {

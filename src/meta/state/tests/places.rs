@@ -115,7 +115,7 @@ fn the_reserve_outlasts_a_restart_and_falls_when_the_records_are_gone() {
         let foreseen =
             |state: &State| state.room().unwrap().reserve - state.core().room_for(0).unwrap().reserve;
         let empty = state.room().unwrap().needed;
-        for packing in [SnapshotPacking::Plain, SnapshotPacking::Lz4, SnapshotPacking::Plain] {
+        for _ in 0..3 {
             (0..20).for_each(|_| model.grow(&mut rng, 200, 200_000));
             model.replay(&state);
             let before = foreseen(&state);
@@ -124,7 +124,7 @@ fn the_reserve_outlasts_a_restart_and_falls_when_the_records_are_gone() {
             state = place.open();
             let after = foreseen(&state);
             assert!(before / 2 < after && after < before * 2, "{before} bytes before, {after} after");
-            state.core().build_snapshot(packing).unwrap();
+            state.build_snapshot().unwrap();
         }
         let full = state.room().unwrap().needed;
         model.change(model.records.keys().map(|key| (key.clone(), None)).collect());
@@ -143,10 +143,7 @@ fn a_snapshot_is_quarantined_only_if_it_stays_unreadable() {
     let snapshots = Snapshots::open(disk.clone(), "/snapshots".into()).unwrap();
     let stamp = record::StateStamp::default();
     let building = snapshots.building_path("1");
-    snapshot::SnapshotWriter::create(&*disk, &building, &stamp, SnapshotPacking::Lz4)
-        .unwrap()
-        .finish()
-        .unwrap();
+    disk.create(&building).unwrap().write_at(&snapshot::file_of(&stamp, &[], true), 0).unwrap();
     let file = snapshots.adopt(&building, &stamp).unwrap();
     disk.fail_call(0, Errno::IO);
     assert!(snapshots.is_whole(&file.path).is_err() && !snapshots.has_lost());

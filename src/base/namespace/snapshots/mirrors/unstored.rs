@@ -1,5 +1,4 @@
-//! Finds out who may have changes in a directory that have returned, but are not stored, and which clients
-//! are too old for a switch.
+//! Finds out who may have changes in a directory that have returned, but are not stored.
 //!
 //! Holds: the answer comes from one state. Nobody gains a claim or a delegation in a sealed tree without
 //! a delegation there, so an empty answer stays true while the seal lasts.
@@ -13,7 +12,7 @@ use crate::namespace::inodes::backrefs;
 use crate::namespace::inodes::lookup::inode_of;
 use crate::namespace::inodes::mirror_seals::with_all_above;
 use crate::namespace::{Txn, View, ViewError, clients, delegation_on};
-use crate::types::compat::{kind_by_label, predates_mirrors};
+use crate::types::compat::kind_by_label;
 use crate::types::mirrors::Unstored;
 use crate::types::sessions::SessionKind;
 use crate::types::snapshots::Flush;
@@ -44,34 +43,20 @@ pub(in crate::namespace::snapshots) fn unstored(
         }
     }
     for (session, client) in clients::list(view)? {
-        found
-            .doubtful
-            .extend(doubt_about(&client).map(|why| format!("session {session} {} {why}", client.label)));
+        if is_cut_off(&client) {
+            let advice = "wait for its return, or give it up with `pohmelfs clients evict`";
+            found.doubtful.push(format!("session {session} {} is cut off: {advice}", client.label));
+        }
     }
     found.claims.truncate(CLAIMS_MAX);
     found.doubtful.truncate(Flush::SILENT_MAX);
     Ok(found)
 }
 
-/// Why a mount may have changes of which the cluster knows nothing, or a program may publish a target.
-fn doubt_about(client: &ListedClient) -> Option<&'static str> {
-    let is_old = client.client.as_ref().map(predates_mirrors);
-    if client.is_evicted {
-        return None;
-    }
+/// True for a mount that may have changes of which the cluster knows nothing.
+fn is_cut_off(client: &ListedClient) -> bool {
     // A lapsed session keeps its label, but not the kind that it has declared.
-    if kind_by_label(&client.label) == SessionKind::Program {
-        // No label tells a gateway from other programs. A program that has just begun has no version yet.
-        (is_old == Some(true) && client.lapsed.is_none()).then_some(
-            "is older than release 0.7, and as an S3 gateway it would publish a target: upgrade or stop it",
-        )
-    } else if client.lapsed.is_some() {
-        Some("is cut off: wait for its return, or give it up with `pohmelfs clients evict`")
-    } else if is_old != Some(false) {
-        Some("is older than release 0.7: upgrade its program, and run `pohmelfs mount --replace`")
-    } else {
-        None
-    }
+    client.lapsed.is_some() && !client.is_evicted && kind_by_label(&client.label) != SessionKind::Program
 }
 
 struct Search<'v> {

@@ -148,12 +148,10 @@ async fn what_was_acknowledged_survives_any_call_that_fails() {
 }
 
 /// Appends, truncates and purges until segments reuse files, or something fails.
-async fn story_of_reuse(disk: &Arc<MemoryDisk>, owed: &mut Owed, is_mirrored: bool) -> io::Result<()> {
+async fn story_of_reuse(disk: &Arc<MemoryDisk>, owed: &mut Owed, is_duplicated: bool) -> io::Result<()> {
     let options = LogOptions { segment_len: 16 << 10, ..SMALL };
     let log = Log::open(disk.clone(), Path::new(DIR), options).map_err(io::Error::other)?;
-    log.room_ahead()?;
-    log.set_mirrored(is_mirrored);
-    log.allow_reuse();
+    log.set_duplicated(is_duplicated);
     log.limit_spares(u64::MAX).await;
     let data = "x".repeat(3000);
     for term in 1..=6 {
@@ -167,9 +165,9 @@ async fn story_of_reuse(disk: &Arc<MemoryDisk>, owed: &mut Owed, is_mirrored: bo
 }
 
 /// The number of calls that the story makes on a healthy disk.
-async fn calls_of_reuse(is_mirrored: bool) -> u64 {
+async fn calls_of_reuse(is_duplicated: bool) -> u64 {
     let disk = disk();
-    story_of_reuse(&disk, &mut Owed::default(), is_mirrored).await.unwrap();
+    story_of_reuse(&disk, &mut Owed::default(), is_duplicated).await.unwrap();
     let calls = disk.calls();
     assert!(reuse::has_reused_file(&disk, DIR));
     calls
@@ -177,15 +175,15 @@ async fn calls_of_reuse(is_mirrored: bool) -> u64 {
 
 #[tokio::test]
 async fn reused_files_keep_what_was_acknowledged_when_the_machine_stops_at_any_call() {
-    for is_mirrored in [false, true] {
-        for stop in 0..=calls_of_reuse(is_mirrored).await {
+    for is_duplicated in [false, true] {
+        for stop in 0..=calls_of_reuse(is_duplicated).await {
             for keeps in [CrashKeeps::All, CrashKeeps::Some(stop), CrashKeeps::Some(!stop)] {
                 let disk = disk();
                 let mut owed = Owed::default();
                 disk.stop_after(stop);
-                let _ended = story_of_reuse(&disk, &mut owed, is_mirrored).await;
+                let _ended = story_of_reuse(&disk, &mut owed, is_duplicated).await;
                 disk.crash(keeps);
-                let what = format!("{keeps:?}, stopped after {stop} calls, mirrored: {is_mirrored}");
+                let what = format!("{keeps:?}, stopped after {stop} calls, duplicated: {is_duplicated}");
                 come_back(&disk, &mut owed, &what).await;
             }
         }
@@ -194,15 +192,15 @@ async fn reused_files_keep_what_was_acknowledged_when_the_machine_stops_at_any_c
 
 #[tokio::test(start_paused = true)]
 async fn reused_files_keep_what_was_acknowledged_when_any_call_fails() {
-    for is_mirrored in [false, true] {
-        for at in 0..calls_of_reuse(is_mirrored).await {
+    for is_duplicated in [false, true] {
+        for at in 0..calls_of_reuse(is_duplicated).await {
             for error in [Errno::NOSPC, Errno::IO] {
                 let disk = disk();
                 let mut owed = Owed::default();
                 disk.fail_call(at, error);
-                let _ended = story_of_reuse(&disk, &mut owed, is_mirrored).await;
+                let _ended = story_of_reuse(&disk, &mut owed, is_duplicated).await;
                 disk.crash(CrashKeeps::All);
-                let what = format!("{error:?} at call {at}, mirrored: {is_mirrored}");
+                let what = format!("{error:?} at call {at}, duplicated: {is_duplicated}");
                 come_back(&disk, &mut owed, &what).await;
             }
         }

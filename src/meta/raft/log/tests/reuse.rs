@@ -5,7 +5,7 @@ use crate::raft::log::record::{PAGE_LEN, RecordPosition};
 
 const DIR: &str = "/log";
 /// The number of the segment that [`reusing`] begins.
-const REUSED: u64 = 4;
+const REUSED: u64 = 3;
 /// The bytes of an entry's record before its data.
 const BEFORE_DATA: usize = HEADER_LEN + 16;
 
@@ -35,7 +35,6 @@ async fn fresh(segment_len: u32) -> (Arc<MemoryDisk>, Log) {
     let disk = Arc::new(MemoryDisk::new());
     disk.set_threads(false);
     let log = Log::open(disk.clone(), Path::new(DIR), LogOptions { segment_len, ..SMALL }).unwrap();
-    log.room_ahead().unwrap();
     log.limit_spares(u64::MAX).await;
     (disk, log)
 }
@@ -51,7 +50,6 @@ async fn purge_before(log: &Log, index: u64) {
 /// A log with entry 1, which begins a segment in a file that had the bytes `old` from its second page on.
 async fn reusing(old: &[u8]) -> (Arc<MemoryDisk>, Log) {
     let (disk, log) = fresh(32 << 10).await;
-    log.allow_reuse();
     let filler = vec![1; PAGE_LEN - end_of(&log) - BEFORE_DATA];
     append(&log, with_data(0, [&filler[..], old].concat())).await;
     purge_before(&log, 1).await;
@@ -73,8 +71,8 @@ async fn a_steady_load_writes_each_byte_once_if_reuse_is_allowed() {
     const COUNT: usize = 150;
     for (is_allowed, percent) in [(true, 100..=127), (false, 200..=240)] {
         let (disk, log) = fresh(512 << 10).await;
-        if is_allowed {
-            log.allow_reuse();
+        if !is_allowed {
+            log.limit_spares(0).await;
         }
         let mut before = 0;
         for _ in 0..2 {
@@ -158,7 +156,6 @@ async fn damage_in_a_reused_segment_is_told_from_a_torn_write() {
 #[tokio::test]
 async fn a_file_waits_only_if_nobody_reads_it_and_the_limit_allows_it() {
     let (disk, log) = fresh(32 << 10).await;
-    log.allow_reuse();
     append(&log, entries(0..1)).await;
     let being_read = log.shared().state.lock().tail().clone();
     purge_before(&log, 1).await;

@@ -16,13 +16,13 @@ use super::old_pages;
 use super::record::{self, whole_len};
 use crate::runtime::disk::{self, Disk, DiskFile, Way};
 
-pub(super) const SUFFIX_MIRROR: &str = "mirror";
-/// The thread of a mirror ends after this time without work, so that full segments keep none.
+pub(super) const SUFFIX_DUPLICATE: &str = "mirror";
+/// The thread of a duplicate ends after this time without work, so that full segments keep none.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// The paths of both copies of the segment at `path`.
 pub(super) fn copies(path: &Path) -> [PathBuf; 2] {
-    [path.to_owned(), path.with_extension(SUFFIX_MIRROR)]
+    [path.to_owned(), path.with_extension(SUFFIX_DUPLICATE)]
 }
 
 /// True if an error means that a file is gone or damaged.
@@ -33,7 +33,7 @@ pub(super) fn is_loss(error: &io::Error) -> bool {
 /// The better copy of a segment, with zeros in place of the old pages of a reused file.
 pub(super) struct Best {
     pub(super) bytes: Bytes,
-    pub(super) is_mirrored: bool,
+    pub(super) is_duplicated: bool,
     /// What the other copy needs, if it differs.
     pub(super) repair: Option<Repair>,
 }
@@ -45,10 +45,10 @@ impl Best {
         let read = |path: &PathBuf| disk.read(path).map(|bytes| old_pages::blanked(bytes.into(), number));
         let repair = match [&first, &second].map(read) {
             [only, Err(e)] if e.kind() == io::ErrorKind::NotFound => {
-                return Ok(Self { bytes: only?, is_mirrored: false, repair: None });
+                return Ok(Self { bytes: only?, is_duplicated: false, repair: None });
             }
             [Ok(bytes), Ok(other)] if bytes == other => {
-                return Ok(Self { bytes, is_mirrored: true, repair: None });
+                return Ok(Self { bytes, is_duplicated: true, repair: None });
             }
             [Ok(one), Ok(other)] => {
                 let [of_one, of_other] = [&one, &other].map(|bytes| {
@@ -62,7 +62,7 @@ impl Best {
             [Err(e), Ok(bytes)] if is_loss(&e) => Repair { path: first, bytes, from: 0 },
             [Err(e), _] | [_, Err(e)] => return Err(e),
         };
-        Ok(Self { bytes: repair.bytes.clone(), is_mirrored: true, repair: Some(repair) })
+        Ok(Self { bytes: repair.bytes.clone(), is_duplicated: true, repair: Some(repair) })
     }
 }
 
@@ -98,29 +98,29 @@ impl Repair {
 pub(super) fn open(
     disk: &dyn Disk,
     path: &Path,
-    is_mirrored: bool,
+    is_duplicated: bool,
     open: impl Fn(&Path) -> io::Result<Box<dyn DiskFile>>,
 ) -> io::Result<Box<dyn DiskFile>> {
     let [first, second] = copies(path);
-    if !is_mirrored {
+    if !is_duplicated {
         return open(&first);
     }
     let files = [Arc::from(open(&first)?), Arc::from(open(&second)?)];
-    Ok(Box::new(Mirrored { files, has_threads: disk.has_threads(), thread: Mutex::default() }))
+    Ok(Box::new(Duplicated { files, has_threads: disk.has_threads(), thread: Mutex::default() }))
 }
 
 type Job = Box<dyn FnOnce() + Send>;
 
 /// Writes to both copies, and reads the first.
 #[derive(Debug)]
-struct Mirrored {
+struct Duplicated {
     files: [Arc<dyn DiskFile>; 2],
     has_threads: bool,
     /// Leads to the thread that syncs the second copy. It has no buffer, so an ending thread drops no job.
     thread: Mutex<Option<mpsc::SyncSender<Job>>>,
 }
 
-impl Mirrored {
+impl Duplicated {
     /// Runs `call` for both copies at the same time, so that a commit waits for the disk only once.
     fn on_both(
         &self,
@@ -149,20 +149,20 @@ impl Mirrored {
         }
         let (jobs, queue) = mpsc::sync_channel::<Job>(0);
         *thread = Some(jobs);
-        let started = std::thread::Builder::new().name("raft-log-mirror".into()).spawn(move || {
+        let started = std::thread::Builder::new().name("raft-log-duplicate".into()).spawn(move || {
             job();
             while let Ok(next) = queue.recv_timeout(IDLE_MAX) {
                 next();
             }
         });
         if let Err(error) = &started {
-            logs::debug!(%error, "cannot start the thread for the mirror of the raft log");
+            logs::debug!(%error, "cannot start the thread for the duplicate of the raft log");
         }
         started.is_ok()
     }
 }
 
-impl DiskFile for Mirrored {
+impl DiskFile for Duplicated {
     fn write(&mut self, parts: &[&[u8]]) -> io::Result<()> {
         self.write_at(&parts.concat(), 0)
     }

@@ -1,4 +1,4 @@
-//! A log with mirrors loses no acknowledged entry with any one file.
+//! A log with duplicates loses no acknowledged entry with any one file.
 
 use rustix::io::Errno;
 
@@ -12,14 +12,13 @@ fn reopen(disk: &Arc<MemoryDisk>, keeps: CrashKeeps) -> Log {
     Log::open(disk.clone(), Path::new(DIR), SMALL).unwrap()
 }
 
-/// A log of 20 entries, of which the first half is older than the mirrors.
-async fn mirrored() -> (Arc<MemoryDisk>, Log) {
+/// A log of 20 entries, of which the first half is older than the duplicates.
+async fn duplicated() -> (Arc<MemoryDisk>, Log) {
     let disk = Arc::new(MemoryDisk::new());
     disk.set_threads(false);
     let log = reopen(&disk, CrashKeeps::Nothing);
-    log.room_ahead().unwrap();
     append(&log, entries(0..10)).await;
-    log.set_mirrored(true);
+    log.set_duplicated(true);
     append(&log, entries(10..20)).await;
     log.look(false).await.unwrap();
     (disk, log)
@@ -41,13 +40,13 @@ async fn a_start_or_a_verification_mends_one_copy_before_the_other_is_lost() {
         |disk, path| disk.unlink(path).and_then(|()| disk.sync_parent(path)).unwrap(),
     ];
     for (harm, restarts) in harms.into_iter().flat_map(|harm| [(harm, false), (harm, true)]) {
-        let (disk, mut log) = mirrored().await;
+        let (disk, mut log) = duplicated().await;
         for suffix in ["raftlog", "mirror", "raftlog"] {
             files(&disk, suffix).iter().for_each(|path| harm(&disk, path));
             assert_eq!(all(&log).await, entries(0..20));
             if restarts {
                 log = reopen(&disk, CrashKeeps::Nothing);
-                log.set_mirrored(true);
+                log.set_duplicated(true);
                 log.update_durably(|_| {}).await.unwrap();
             } else {
                 log.verify_soon();
@@ -67,7 +66,7 @@ async fn after_a_crash_at_any_call_either_copy_has_all_later_entries() {
             (CrashKeeps::Some(call), "raftlog"),
             (CrashKeeps::Some(call), "mirror"),
         ] {
-            let (disk, log) = mirrored().await;
+            let (disk, log) = duplicated().await;
             let mut acknowledged = 20;
             disk.stop_after(call);
             while log.append(entries(acknowledged..acknowledged + 3), Box::new(|_| ())).is_ok()
@@ -78,7 +77,7 @@ async fn after_a_crash_at_any_call_either_copy_has_all_later_entries() {
             let log = reopen(&disk, keeps);
             let end = next(log.hard().last);
             assert!(end >= acknowledged, "call {call}");
-            log.set_mirrored(true);
+            log.set_duplicated(true);
             append(&log, entries(end..end + 1)).await;
             log.look(false).await.unwrap();
             files(&disk, suffix).iter().for_each(|path| disk.cut(path, 0));
@@ -88,9 +87,9 @@ async fn after_a_crash_at_any_call_either_copy_has_all_later_entries() {
 }
 
 #[tokio::test]
-async fn mirrors_go_with_their_segments() {
-    let (disk, log) = mirrored().await;
-    log.set_mirrored(false);
+async fn duplicates_go_with_their_segments() {
+    let (disk, log) = duplicated().await;
+    log.set_duplicated(false);
     log.purge(EntryId { term: 1, index: 19 }).unwrap();
     append(&log, entries(20..21)).await;
     assert_eq!(files(&disk, "mirror").first(), None);
@@ -101,7 +100,7 @@ async fn a_failed_write_of_either_copy_is_repeated_on_a_full_disk_and_else_repor
     for (call, error) in
         [(0, Errno::NOSPC), (2, Errno::NOSPC), (0, Errno::IO), (2, Errno::IO), (3, Errno::IO)]
     {
-        let (disk, log) = mirrored().await;
+        let (disk, log) = duplicated().await;
         let (tx, rx) = tokio::sync::oneshot::channel();
         disk.fail_call(call, error);
         log.append(entries(20..21), Box::new(|result| tx.send(result).unwrap())).unwrap();
@@ -120,8 +119,8 @@ async fn a_failed_write_of_either_copy_is_repeated_on_a_full_disk_and_else_repor
 fn each_copy_is_synced_while_the_other_hangs_and_the_caller_waits_for_both() {
     let disk = MemoryDisk::new();
     let path = Path::new("/1.raftlog");
-    let file = mirror::open(&disk, path, true, |path| disk.create(path)).unwrap();
-    for copy in mirror::copies(path) {
+    let file = duplicate::open(&disk, path, true, |path| disk.create(path)).unwrap();
+    for copy in duplicate::copies(path) {
         let before = disk.syncs();
         disk.hang_below(&copy, true);
         std::thread::scope(|scope| {
