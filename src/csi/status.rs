@@ -1,7 +1,6 @@
 //! Why a call failed. Kubernetes decides by the code whether it repeats a call, and shows the message.
 
 use crate::client::ClientError;
-use crate::net::Capabilities;
 use crate::types::FsError;
 
 /// The status codes of gRPC.
@@ -36,7 +35,7 @@ impl From<ClientError> for Status {
     fn from(error: ClientError) -> Self {
         let code = match error.fs() {
             _ if error.is_about_key() => Code::PermissionDenied,
-            _ if Capabilities::is_refusal(&error) => Code::FailedPrecondition,
+            _ if error.is_refusal() => Code::FailedPrecondition,
             Some(FsError::NotFound) => Code::NotFound,
             Some(FsError::Denied | FsError::NotOwner) => Code::PermissionDenied,
             Some(FsError::NoSpace | FsError::Quota | FsError::TooManyLinks) => Code::ResourceExhausted,

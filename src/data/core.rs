@@ -248,7 +248,7 @@ impl DataCore {
         let at = runtime::now();
         Self {
             node: store.node(),
-            guard: TokenGuard::new(server.key().cloned(), server.allowances().clone()),
+            guard: TokenGuard::new(server.key().cloned()),
             published: PublishedGuard::default(),
             chunks: Chunks::new(requests / 2, address.clone()),
             config_file: std::sync::OnceLock::new(),

@@ -1,8 +1,8 @@
 //! Authorization on a data server: decides whether the caller's key may make a request.
 //!
 //! The server does not know the namespace. So it checks the key's role (`wire/needs`), and a capability that
-//! a metadata server has signed (`types/token`). It polls the metadata servers for the revocation list,
-//! the signing keys and the limits of keys.
+//! a metadata server has signed (`types/token`). It polls the metadata servers for the revocation list
+//! and the signing keys.
 //!
 //! Holds: a client stores blocks only under the ids of its own sessions; a confined key reads only bytes for
 //! which it has a token. A server that demands keys serves no block to clients and admins until
@@ -15,7 +15,7 @@ use parking_lot::RwLock;
 
 use super::lock_guard::LockGuard;
 use super::meta_servers::{MetaChannels, unexpected};
-use crate::net::{Allowances, Key, PeerInfo, Proof};
+use crate::net::{Key, PeerInfo, Proof};
 use crate::runtime::{self, Instant};
 use crate::types::{BlockId, BlockRef, KeyInfo, KeyRole, Scope, Token};
 use crate::wire::RpcError;
@@ -41,17 +41,15 @@ pub(super) struct TokenGuard {
     /// When this server last began to ask the metadata servers. A task holds this lock while it asks.
     asked: tokio::sync::Mutex<Option<Instant>>,
     locks: LockGuard,
-    allowances: Arc<Allowances>,
 }
 
 impl TokenGuard {
-    pub(super) fn new(own: Option<Key>, allowances: Arc<Allowances>) -> Self {
+    pub(super) fn new(own: Option<Key>) -> Self {
         Self {
             own,
             trust: RwLock::default(),
             asked: tokio::sync::Mutex::default(),
             locks: LockGuard::default(),
-            allowances,
         }
     }
 
@@ -113,14 +111,14 @@ impl TokenGuard {
         }
         *asked = Some(runtime::now());
         let answer = meta.ask(&MetaRequest::Rights(RightsRequest::Signing)).await;
-        let trust = answer.and_then(|(reply, _)| match reply.split_limits() {
-            (MetaReply::Trust(trust), limits) => Ok((Arc::<Trust>::from(trust), false, limits)),
-            (MetaReply::TrustUnderLocks(trust), limits) => Ok((Arc::<Trust>::from(trust), true, limits)),
-            (other, _) => Err(unexpected(&other)),
+        // A metadata server of release 0.7 adds the limits of keys, which concern only clients.
+        let trust = answer.and_then(|(reply, _)| match reply.split_limits().0 {
+            MetaReply::Trust(trust) => Ok((Arc::<Trust>::from(trust), false)),
+            MetaReply::TrustUnderLocks(trust) => Ok((Arc::<Trust>::from(trust), true)),
+            other => Err(unexpected(&other)),
         });
         match trust {
-            Ok((trust, has_locks, limits)) => {
-                self.allowances.follow(&limits);
+            Ok((trust, has_locks)) => {
                 self.locks.heard(has_locks);
                 let old = self.trust.write().replace(trust.clone());
                 if let Some(own) = &self.own

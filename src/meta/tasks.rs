@@ -16,7 +16,7 @@ use super::peers::Peers;
 use super::raft::Consensus;
 use super::reads::reader::StateReader;
 use super::rights::revocation::{Revocations, Signer};
-use super::service::{Entrance, Service};
+use super::service::Service;
 use super::{operator_notes, peer_health};
 use crate::net::Server;
 use crate::runtime::{self, Failures, StopSignal, Tasks};
@@ -38,7 +38,6 @@ pub(super) fn start_tasks(
     tasks: &Tasks,
 ) {
     let layout = config.founds.then_some(config.layout);
-    let allowances = server.allowances().clone();
     let parts = Parts {
         server,
         reader: service.reader.clone(),
@@ -55,8 +54,7 @@ pub(super) fn start_tasks(
     if let Some(key) = service.peers.key() {
         let trustee = service.trustee.clone();
         let consensus = service.consensus.clone();
-        tasks.spawn_until_stop("limits", allowances.refill(Arc::new(Entrance(service.clone()))));
-        let revocations = Revocations::new(trustee.clone(), key.clone(), allowances);
+        let revocations = Revocations::new(trustee.clone(), key.clone());
         tasks.spawn_until_stop(Revocations::NAME, job(revocations, service.clone()));
         let signing = job(Signer::new(trustee, consensus), service.clone());
         tasks.spawn_until_stop(Signer::NAME, once_serving(service.clone(), signing));

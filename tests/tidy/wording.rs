@@ -1,4 +1,4 @@
-//! No decision depends on the wording of a message, or on a guess that a server is old.
+//! No decision depends on the wording of a message.
 //!
 //! The rule knows a message by the name of its variable, or by a space among its words. Only `compat` modules
 //! read such texts, because released programs send nothing better.
@@ -79,9 +79,6 @@ fn breaches(source: &Source, constants: &Constants<'_>) -> Vec<String> {
     let names = Vec::from_iter(of_folder.map(|(_, name)| *name));
     let mut found = Vec::new();
     for (number, (code, text)) in source.code.lines().zip(source.text.lines()).enumerate() {
-        if code.contains("is_unknown_to_servers") && !code.contains("pub fn ") {
-            found.push(source.breach(number, "it is true for any refusal: ask `Capabilities`"));
-        }
         let mut comparisons = COMPARISONS.iter().flat_map(|comparison| code.match_indices(*comparison));
         if comparisons.any(|(at, how)| compares_wording(&text[..at], how, &text[at + how.len()..], &names)) {
             found.push(source.breach(number, "decide by a type, or read the text in a `compat` module"));
@@ -102,7 +99,6 @@ fn the_rule_knows_a_decision_by_wording() {
         "session.label.contains(prefix)",
         "*reason == FsError::Busy.to_string()",
         "const GONE: &str =\n \"is gone\";\nfn f() { state == disk::GONE }",
-        "reply.is_err_and(ClientError::is_unknown_to_servers)",
     ] {
         assert!(breaks("src/client/x.rs", bad), "{bad}");
         assert!(!breaks("src/client/compat/x.rs", bad), "{bad}");

@@ -2,7 +2,7 @@
 //!
 //! Both are records of the state, and change through the log. Each metadata server reads the list four times
 //! a second, and passes it to its connections, which refuse a revoked key (`net/keys`). Data servers fetch
-//! the list (`data/guard`). The limits of keys reach the servers in the same way.
+//! the list (`data/guard`).
 //!
 //! Holds: the signing keys go only to a caller with a server's key, and to the user root on this machine. The
 //! clock is used only to decide when the leader proposes a new signing key. Whether a token is valid never
@@ -15,12 +15,11 @@ use std::time::Duration;
 use crate::jobs::runner::{NextStep, Worker};
 use crate::jobs::status_board::JobLine;
 use crate::namespace::{self, Op};
-use crate::net::{Allowances, Key, PeerInfo, Proof};
+use crate::net::{Key, PeerInfo, Proof};
 use crate::raft::Consensus;
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
-use crate::types::limits::{KeyLimit, LimitedKey};
 use crate::types::{FsError, KeySerial, RightsStep, SigningKey};
 use crate::updates::proposer::Proposer;
 use crate::wire::message::MetaReply;
@@ -57,13 +56,6 @@ impl Trustee {
             let generation = signing.as_ref().map_or(0, |signing| signing.generation);
             Ok(Trust { revoked: namespace::revoked_keys(view)?, generation, signing })
         })
-    }
-
-    /// The limits that servers enforce: all but those of access keys.
-    pub(crate) fn key_limits(&self) -> Result<Vec<KeyLimit>, RpcError> {
-        let mut limits = self.reader.read(|view, _| namespace::key_limits::all(view))?;
-        limits.retain(|limit| matches!(limit.key, LimitedKey::Key(_)));
-        Ok(limits)
     }
 
     /// Answers a request that changes nothing. The guard has admitted it.
@@ -117,17 +109,16 @@ impl Trustee {
     }
 }
 
-/// Tells this server's connections which keys are revoked, and which have limits.
+/// Tells this server's connections which keys are revoked.
 pub(crate) struct Revocations {
     trustee: Trustee,
     key: Key,
     known: Vec<KeySerial>,
-    allowances: Arc<Allowances>,
 }
 
 impl Revocations {
-    pub(crate) const fn new(trustee: Trustee, key: Key, allowances: Arc<Allowances>) -> Self {
-        Self { trustee, key, known: Vec::new(), allowances }
+    pub(crate) const fn new(trustee: Trustee, key: Key) -> Self {
+        Self { trustee, key, known: Vec::new() }
     }
 }
 
@@ -141,7 +132,6 @@ impl Worker for Revocations {
             self.key.set_revoked(revoked.iter().copied().collect());
             self.known = revoked;
         }
-        self.allowances.follow(&self.trustee.key_limits()?);
         Ok(NextStep::IDLE)
     }
 

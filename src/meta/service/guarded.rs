@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::limits::LimitNews;
+use super::limits::key_to_tell;
 use super::{Service, audit, encode, feed};
 use crate::admission;
 use crate::coherence::tenants::Bound;
@@ -48,7 +48,7 @@ impl Service {
             Some(order) => Box::pin(self.log_order(caller, order, &request, &bytes, deadline)).await,
             None => None,
         };
-        let news = LimitNews::of(caller, &request);
+        let told_key = key_to_tell(caller, &request);
         let bytes = self.attribute((caller, via), &mut request, bytes)?;
         let answer = match answerer {
             Answerer::Any => self.answer(caller, request, deadline).await,
@@ -62,8 +62,8 @@ impl Service {
         if let Some(files) = unclosed {
             frame.meta = encode(&MetaReply::Unclosed { files, reply: frame.meta })?.into();
         }
-        if let Some(news) = news {
-            self.tell_limits(news, &mut frame)?;
+        if let Some(key) = told_key {
+            self.tell_limits(key, &mut frame)?;
         }
         Ok(frame)
     }

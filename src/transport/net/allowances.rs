@@ -1,7 +1,7 @@
 //! [`Allowances`]: the limits that a process enforces, with credit that it draws from the leader.
 //!
-//! A client enforces the limit of its own key, a gateway those of the access keys, and a server those of the
-//! clients of older releases. All draw from one token bucket for each rate, so they share it (decision 0107).
+//! A client enforces the limit of its own key, and a gateway those of the access keys. All draw from one
+//! token bucket for each rate, so they share it (decision 0107).
 //!
 //! Holds: without limits, work costs one atomic load. Work that waits holds no lock, and only the task of
 //! [`Allowances::refill`] talks to the leader, so a caller that is not polled stops no other one. Work waits
@@ -42,8 +42,6 @@ pub trait LeaderLink: Send + Sync {
 /// The limits of some keys. The default has none.
 #[derive(Debug, Default)]
 pub struct Allowances {
-    /// See [`Draw::is_for_older`].
-    is_for_older: bool,
     has_limits: AtomicBool,
     table: Mutex<Table>,
     /// Notified when a draw may be due.
@@ -60,10 +58,6 @@ struct Table {
 }
 
 impl Allowances {
-    pub(super) fn for_older_clients() -> Self {
-        Self { is_for_older: true, ..Self::default() }
-    }
-
     /// From now on enforces these limits, and no others.
     pub fn follow(&self, limits: &[KeyLimit]) {
         let mut table = self.table.lock();
@@ -112,7 +106,7 @@ impl Allowances {
                     && !credit.is_drawing
                 {
                     credit.is_drawing = true;
-                    due.push(Draw { key: key.clone(), unit: *unit, wish, is_for_older: self.is_for_older });
+                    due.push(Draw { key: key.clone(), unit: *unit, wish, is_for_older: false });
                 }
             }
         }

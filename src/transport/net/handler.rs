@@ -7,7 +7,6 @@ use std::future::Future;
 use bytes::Bytes;
 
 use crate::runtime::{Handle, Instant};
-use crate::types::limits::Cost;
 use crate::wire::RpcError;
 
 use super::Reply;
@@ -45,11 +44,6 @@ pub trait Handler: Send + Sync + 'static {
     /// work that was counted already.
     fn is_urgent(&self, _request: &Request) -> bool {
         false
-    }
-
-    /// What the request of an older client counts against the limit of its key. `None` if it must not wait.
-    fn cost(&self, _request: &Request) -> Option<Cost> {
-        None
     }
 
     /// The bytes that a request brings, for the figures of traffic.

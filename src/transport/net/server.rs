@@ -20,7 +20,6 @@ use crate::wire::measures::LinkLoss;
 use crate::wire::traffic::Traffic;
 
 use super::accept::next_connection;
-use super::allowances::Allowances;
 use super::caller_addresses::CallerAddresses;
 use super::callers::Callers;
 use super::handler::Handler;
@@ -74,7 +73,6 @@ impl Server {
             refused: AtomicUsize::new(0),
             failures: Failures::new(),
             origins: CallerAddresses::default(),
-            allowances: Arc::new(Allowances::for_older_clients()),
             callers: Callers::default(),
             meter: Arc::new(Meter::new()),
         });
@@ -102,13 +100,6 @@ impl Server {
     #[must_use]
     pub fn key(&self) -> Option<&Key> {
         self.shared.limits.key.as_ref()
-    }
-
-    /// The limits that this server enforces on clients of older releases. Whoever sets them must also refill
-    /// them.
-    #[must_use]
-    pub fn allowances(&self) -> &Arc<Allowances> {
-        &self.shared.allowances
     }
 
     /// Notes for an operator about the key of this server and the keys of its callers.

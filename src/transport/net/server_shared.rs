@@ -11,7 +11,6 @@ use crate::runtime::Failures;
 use crate::types::NodeAddress;
 use crate::wire::Hello;
 
-use super::allowances::Allowances;
 use super::caller_addresses::CallerAddresses;
 use super::callers::Callers;
 use super::meter::Meter;
@@ -37,7 +36,6 @@ pub(super) struct ServerShared {
     /// Decides which failed accepts and refused connections are logged.
     pub(super) failures: Failures,
     pub(super) origins: CallerAddresses,
-    pub(super) allowances: Arc<Allowances>,
     pub(super) callers: Callers,
     pub(super) meter: Arc<Meter>,
 }
