@@ -12,6 +12,8 @@ use std::path::Path;
 mod affected;
 #[path = "tidy/bounds.rs"]
 mod bounds;
+#[path = "tidy/library.rs"]
+mod library;
 #[path = "tidy/pages.rs"]
 mod pages;
 #[path = "tidy/released.rs"]

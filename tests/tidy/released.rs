@@ -25,7 +25,7 @@ fn rule_released(source: &Source) -> Vec<String> {
 
 #[test]
 fn code_for_tests_is_behind_a_feature() {
-    assert!(breaks(rule_released, "src/s3/lib.rs", "#[doc(hidden)]\npub mod fuzz;"));
+    assert!(breaks(rule_released, "src/s3/lib.rs", "mod acl;\npub mod fuzz;"));
     assert!(breaks(rule_released, "src/meta/x.rs", "pub fn fuzz_seeds() {}"));
     assert!(breaks(rule_released, "src/transport/x.rs", "mod memory_disk;"));
     assert!(!breaks(rule_released, "src/s3/lib.rs", "#[cfg(feature = \"fuzz\")]\npub mod fuzz;"));
