@@ -22,10 +22,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use comfy_table::Table;
-use pohmelfs::mount::fuse::{
+use pohmelfs_kit::memory_fs::Memory;
+use pohmelfs_mount::fuse::{
     Answer, Errno, Filesystem, Interrupt, Mount, Notifier, Options, Request, Transport,
 };
-use pohmelfs_kit::memory_fs::Memory;
 
 const WORKERS: [usize; 3] = [1, 4, 16];
 /// An array as long as the largest number of workers. `WORKERS_MAX.map` makes one value for each worker.
@@ -38,7 +38,7 @@ struct Waiting(Memory);
 
 impl Filesystem for Waiting {
     async fn call(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
-        pohmelfs::runtime::yield_now().await;
+        pohmelfs_transport::runtime::yield_now().await;
         self.0.call(request, interrupt).await
     }
 
@@ -95,7 +95,7 @@ fn with_mount<F: Filesystem>(
     transport: Transport,
     filesystem: F,
     measure: impl FnOnce(&Path),
-) -> Result<(), pohmelfs::mount::fuse::MountError> {
+) -> Result<(), pohmelfs_mount::fuse::MountError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let options = Options { transport, ..Options::default() };

@@ -7,8 +7,8 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use pohmelfs::namespace::{Command, MemoryView, Op, Txn, apply, query};
-use pohmelfs::types::{
+use pohmelfs_base::namespace::{Command, MemoryView, Op, Txn, apply, query};
+use pohmelfs_base::types::{
     ClusterId, Cred, FileKind, InodeId, Layout, MakeNode, Name, OpenSession, Query, ROOT_INODE, RequestId,
     SessionId, Timestamp, Update, UpdateReply,
 };

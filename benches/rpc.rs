@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pohmelfs::net::{Channel, ChannelOptions, Handler, Limits, PeerInfo, Reply, Request, Server};
-use pohmelfs::runtime::{Tasks, now, sleep, spawn, yield_now};
-use pohmelfs::types::NodeAddress;
-use pohmelfs::wire::{Class, Hello, Role, RpcError};
+use pohmelfs_base::types::NodeAddress;
+use pohmelfs_base::wire::{Class, Hello, Role, RpcError};
+use pohmelfs_transport::net::{Channel, ChannelOptions, Handler, Limits, PeerInfo, Reply, Request, Server};
+use pohmelfs_transport::runtime::{Tasks, now, sleep, spawn, yield_now};
 
 const AT_ONCE: u16 = 0x100;
 const AFTER_A_TURN: u16 = 0x101;

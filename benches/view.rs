@@ -7,13 +7,13 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use pohmelfs::meta::state::{State, StateConfig};
-use pohmelfs::meta::{Entry, Machine, Position};
-use pohmelfs::namespace::{Command, Op, query};
-use pohmelfs::types::{
+use pohmelfs_base::namespace::{Command, Op, query};
+use pohmelfs_base::types::{
     ClusterId, Cred, FileKind, InodeId, Layout, Level, LogIndex, MakeNode, Name, OpenSession, Query,
     ROOT_INODE, RequestId, SessionId, Timestamp, Update, UpdateReply, codec,
 };
+use pohmelfs_meta::state::{State, StateConfig};
+use pohmelfs_meta::{Entry, Machine, Position};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

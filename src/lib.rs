@@ -38,10 +38,10 @@ pub mod client {
     #[cfg(feature = "server")]
     pub(crate) use pohmelfs_client::*;
     pub use pohmelfs_client::{
-        BlockReader, BlockWriter, Change, ChangeKind, ChangedName, Client, ClientError, ClientOptions, Cursor,
-        CursorError, DirStream, ExtentLocation, ExtentPage, File, FileCursor, InodeHandle, Located, OpenOptions,
-        Opened, ParentAndName, PutOptions, Reader, RemovedTree, Replica, Resolved, RestoreOptions,
-        RestoredTrash, SeekFor, Spread, Watch, WatchItem,
+        BlockReader, BlockWriter, Change, ChangeKind, ChangedName, Client, ClientError, ClientOptions,
+        Cursor, CursorError, DirStream, ExtentLocation, ExtentPage, File, FileCursor, InodeHandle, Located,
+        OpenOptions, Opened, ParentAndName, PutOptions, Reader, RemovedTree, Replica, Resolved,
+        RestoreOptions, RestoredTrash, SeekFor, Spread, Watch, WatchItem,
     };
     pub use pohmelfs_transport::net::Key;
     pub use pohmelfs_transport::runtime::Buffer;
@@ -51,8 +51,8 @@ pub mod client {
         #[cfg(feature = "server")]
         pub(crate) use pohmelfs_client::backup::*;
         pub use pohmelfs_client::backup::{
-            Change, Difference, Header, IfChanged, Input, Origin, Output, Position, Progress, Sending, Totals,
-            Unpacker, verify,
+            Change, Difference, Header, IfChanged, Input, Origin, Output, Position, Progress, Sending,
+            Totals, Unpacker, verify,
         };
     }
 }
@@ -62,12 +62,12 @@ pub mod types {
     #[cfg(feature = "server")]
     pub(crate) use pohmelfs_base::types::*;
     pub use pohmelfs_base::types::{
-        Access, AddressError, Attr, BlockId, BlockRef, Capacity, Checksum, ClusterId, ClusterMap, Cookie, Cred,
-        DataNode, DirEntry, DomainLabel, Erasure, Extent, ExtentSource, FallocateMode, FileKind, Found, FsError,
-        FsTotals, Group, GroupId, HeldLock, InodeId, KeySerial, Layout, Listed, Lock, LockKind, LockOwner,
-        LockRange, MakeNode, MetaNode, Name, NamedInode, NodeAddress, NodeId, NodeState, Policy, PolicyOf,
-        ROOT_INODE, RangeChange, Rename, RenameMode, RetryClass, SessionId, SetAttr, SetTime, StorageClass,
-        Timestamp, Unlock, XattrMode,
+        Access, AddressError, Attr, BlockId, BlockRef, Capacity, Checksum, ClusterId, ClusterMap, Cookie,
+        Cred, DataNode, DirEntry, DomainLabel, Erasure, Extent, ExtentSource, FallocateMode, FileKind, Found,
+        FsError, FsTotals, Group, GroupId, HeldLock, InodeId, KeySerial, Layout, Listed, Lock, LockKind,
+        LockOwner, LockRange, MakeNode, MetaNode, Name, NamedInode, NodeAddress, NodeId, NodeState, Policy,
+        PolicyOf, ROOT_INODE, RangeChange, Rename, RenameMode, RetryClass, SessionId, SetAttr, SetTime,
+        StorageClass, Timestamp, Unlock, XattrMode,
     };
 
     /// Snapshots and their schedules.

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use pohmelfs::config::{
+use pohmelfs_config::{
     DataConfig, Key, Kind, MetaConfig, Source, data_keys, load_data, load_meta, meta_keys,
 };
 use serde_json::Value;

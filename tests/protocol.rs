@@ -9,15 +9,15 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use pohmelfs::types::{
+use pohmelfs_base::types::{
     BLOCK_LEN_MAX, BlockId, ClusterId, Cred, FsError, Level, NodeAddress, NodeId, Query, RetryClass,
     SessionId, codec,
 };
-use pohmelfs::wire::frame::{
+use pohmelfs_base::wire::frame::{
     Flags, HEADER_LEN, KIND_HELLO, KIND_PROGRESS, MAGIC, META_LEN_MAX, PAYLOAD_LEN_MAX, WAITS_MAX,
 };
-use pohmelfs::wire::message::{self, kind};
-use pohmelfs::wire::{
+use pohmelfs_base::wire::message::{self, kind};
+use pohmelfs_base::wire::{
     Applied, Greeting, HELLO_NAME_LEN_MAX, PROGRAM_VERSION_LEN_MAX, PROTOCOL_VERSION, RpcError, VersionRange,
 };
 

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pohmelfs::runtime::disk::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, Way};
-use pohmelfs::runtime::{self, Instant, simulated};
-use pohmelfs::types::BLOCK_LEN_MAX;
+use pohmelfs_base::types::BLOCK_LEN_MAX;
+use pohmelfs_transport::runtime::disk::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, Way};
+use pohmelfs_transport::runtime::{self, Instant, simulated};
 
 pub const DISKS: usize = 12;
 pub const SCALE: u32 = 64;

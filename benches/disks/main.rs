@@ -12,10 +12,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Parser;
 use futures::future::join_all;
-use pohmelfs::client::OpenOptions;
-use pohmelfs::runtime;
-use pohmelfs::types::{BLOCK_LEN_MAX, Drain, Erasure, FilesOrder, Job, Policy, ROOT_INODE, StorageClass};
-use pohmelfs::wire::recovery::Order;
+use pohmelfs_base::types::{
+    BLOCK_LEN_MAX, Drain, Erasure, FilesOrder, Job, Policy, ROOT_INODE, StorageClass,
+};
+use pohmelfs_base::wire::recovery::Order;
+use pohmelfs_client::OpenOptions;
+use pohmelfs_transport::runtime;
 
 use self::cluster::{COARSE, Cluster, FINE, Image, SERVERS, connect, node};
 use self::disk::{DISKS, SCALE};

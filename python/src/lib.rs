@@ -9,12 +9,12 @@ mod transfer;
 mod watch;
 
 use pohmelfs::types::FileKind;
-use pohmelfs::types::copies::{Original, for_any_group};
+use pohmelfs_base::types::copies::{Original, for_any_group};
 
 /// The umask of the process. `os.umask` would have to change it, under the feet of other threads.
 #[pyo3::pyfunction]
 fn umask() -> u32 {
-    pohmelfs::runtime::umask()
+    pohmelfs_transport::runtime::umask()
 }
 
 /// The permission bits of a copy in the group `new_gid`, by the rule of all copiers. `has_list` is true if

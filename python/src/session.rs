@@ -60,11 +60,11 @@ impl Session {
         let mut options = ClientOptions::of_process();
         options.call_timeout = timeout;
         options.connect_timeout = options.connect_timeout.min(timeout);
-        let threads = pohmelfs::runtime::processor_count().min(THREADS_MAX);
+        let threads = pohmelfs_transport::runtime::processor_count().min(THREADS_MAX);
         let runtime = Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
         let client =
             wait(py, &runtime, async move { Client::connect_with_key(&servers, options, key).await })?;
-        Ok(Self { client: client.with_umask(pohmelfs::runtime::umask()), runtime })
+        Ok(Self { client: client.with_umask(pohmelfs_transport::runtime::umask()), runtime })
     }
 
     pub fn spawn(&self, call: impl Call<()>) -> JoinHandle<Result<(), ClientError>> {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pohmelfs::ClientError;
+use pohmelfs::client::Buffer;
 use pohmelfs::client::{BlockReader, BlockWriter, PutOptions};
-use pohmelfs::runtime::Buffer;
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinHandle;

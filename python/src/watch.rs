@@ -67,7 +67,7 @@ impl Feed {
         session.wait(py, async move {
             let mut state = shared.lock().await;
             if state.1.is_none() {
-                let next = pohmelfs::runtime::timeout(timeout, state.0.next()).await;
+                let next = pohmelfs_transport::runtime::timeout(timeout, state.0.next()).await;
                 state.1 = next.ok().transpose().map_err(|e| e.at(path))?;
             }
             Ok(())

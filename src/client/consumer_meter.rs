@@ -24,7 +24,6 @@ type Row = (ConsumerName, ConsumerCounts);
 type Key = (u64, Option<u32>);
 
 /// The counts since the last report.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct ConsumerMeter {
     /// The entry without a key is that of the others.

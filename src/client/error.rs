@@ -152,15 +152,15 @@ impl ClientError {
     }
 
     /// True if the call would have changed a bucket that keeps versions, or a sealed end of a mirror.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn is_sealed(&self) -> bool {
         self.seal().is_some()
     }
 
     /// True if the call would have changed a sealed end of a mirror.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn is_sealed_by_mirror(&self) -> bool {
         matches!(self.seal(), Some(Sealed::Mirror(_)))
     }
@@ -243,8 +243,8 @@ impl ClientError {
     }
 
     /// True if the servers or a quota are full.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn is_lack_of_room(&self) -> bool {
         matches!(self.fs(), Some(FsError::NoSpace | FsError::Quota))
     }
@@ -260,8 +260,8 @@ impl ClientError {
     }
 
     /// True if the call may succeed once servers are back or can be reached again.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn is_outage(&self) -> bool {
         match self {
             // In another network, a login page or another cluster may answer at the servers' addresses.

@@ -21,6 +21,7 @@
 //! files, whole files), `backup` (copies of snapshots), and the other `calls`.
 
 #![deny(missing_docs)]
+#![cfg_attr(not(feature = "internal"), allow(dead_code, reason = "only other crates call them"))]
 
 use pohmelfs_base::{namespace, placement, types, wire};
 use pohmelfs_transport::{net, runtime};
@@ -33,16 +34,13 @@ mod connection;
 mod consumer_meter;
 mod core;
 mod error;
-#[doc(hidden)]
 pub mod fencing;
 mod file;
-#[doc(hidden)]
 pub mod handover;
 mod losses;
 mod names;
 mod options;
 mod orphans;
-#[doc(hidden)]
 pub mod outages;
 mod prefetch;
 mod reservations;
@@ -69,42 +67,30 @@ use self::connection::metadata::retry::AttemptLimit;
 use self::connection::metadata::servers::MetaServers;
 use self::core::Core;
 
-#[doc(hidden)]
 pub use self::blocks::consumer::Consumer;
-#[doc(hidden)]
 pub use self::blocks::fair_semaphore::{FairPermit, FairSemaphore};
-#[doc(hidden)]
 pub use self::blocks::local_cache::LocalCache;
 pub use self::blocks::stream::{BlockReader, BlockWriter};
-#[doc(hidden)]
 pub use self::blocks::waivers::Permit;
 pub use self::calls::trash::{RestoreOptions, RestoredTrash};
 pub use self::calls::watch::{Change, ChangedName, Watch, WatchItem};
 pub use self::coherence::claims::ClaimUse;
-#[doc(hidden)]
 pub use self::coherence::delegations::Unstored;
 pub use self::coherence::delegations::WriteBackUse;
 pub use self::coherence::leases::RecordUse;
-#[doc(hidden)]
 pub use self::coherence::leases::kernel::Kernel;
-#[doc(hidden)]
 pub use self::coherence::leases::kernel_ttl::SLACK;
-#[doc(hidden)]
 pub use self::coherence::updates::pending::on_behalf;
-#[doc(hidden)]
 pub use self::connection::limits::exempt as exempt_from_limit;
-#[doc(hidden)]
 pub use self::consumer_meter::ConsumerMeter;
 pub use self::error::ClientError;
 pub use self::file::by_inode::{InodeHandle, Opened, SeekFor};
 pub use self::file::cursor::FileCursor;
 pub use self::file::extents::{ExtentLocation, Located, Replica};
-#[doc(hidden)]
 pub use self::file::objects::{Draft, FileSurvey};
 pub use self::file::overlay::Overlay;
 pub use self::file::put::PutOptions;
 pub use self::file::reader::Reader;
-#[doc(hidden)]
 pub use self::file::replace::Replaced;
 pub use self::file::truncate_in_steps::SHORTEN_MIN;
 pub use self::file::{File, Told};
@@ -188,8 +174,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::connect`].
-    #[doc(hidden)]
     #[macros::boxed(Self)]
+    #[macros::internal]
     pub async fn connect_as(
         kind: SessionKind,
         addresses: &[NodeAddress],
@@ -217,8 +203,8 @@ impl Client {
     }
 
     /// The addresses under which this client knows the metadata servers now.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn meta_addresses(&self) -> Vec<NodeAddress> {
         self.core.connection.servers.known_addresses()
     }
@@ -231,15 +217,15 @@ impl Client {
 
     /// The same client, for which `path` is the directory `inode`. No path leads out of it: others give
     /// EACCES, and so does `..`. A symlink is not followed, and gives ENOTDIR.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn beneath(&self, path: &std::path::Path, inode: InodeId) -> Self {
         Self { top: Some(Arc::new(Top { path: path.to_owned(), inode, snapshot: None })), ..self.clone() }
     }
 
     /// The number of the snapshot that [`Client::showing`] has chosen.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn shown_snapshot(&self) -> Option<u32> {
         self.top.as_ref()?.snapshot
     }
@@ -281,16 +267,16 @@ impl Client {
 
     /// For how long the current session lives without a keep-alive. The cluster may grant less than was
     /// asked.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn session_ttl(&self) -> Option<Duration> {
         self.core.connection.live_session().map(|session| session.ttl())
     }
 
     /// Makes the cluster keep this client's open files while its session has lapsed, even if they are
     /// removed. That is of use only for [shared](Client::share) files, which outlive their session.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn keep_files(&self) {
         self.core.connection.keeps_files.store(true, std::sync::atomic::Ordering::Relaxed);
         let Some(session) = self.core.connection.live_session() else { return };
@@ -301,49 +287,49 @@ impl Client {
     }
 
     /// Bytes that are dirty in all files of this client: written, but not being sent to data servers yet.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn dirty_len(&self) -> usize {
         self.core.transfers.dirty_len()
     }
 
     /// True if more bytes are dirty than `ClientOptions::dirty_max` allows.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn is_dirty_full(&self) -> bool {
         self.core.transfers.is_dirty_full()
     }
 
     /// True while blocks are being transferred over a slow network. A long wait for a block, or for the
     /// memory that a block occupies, is then no sign of a failure: the caller may go on waiting.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn is_moving(&self) -> bool {
         self.core.transfers.data.is_moving()
     }
 
     /// Statistics of the sector cache: bytes in it, reads that it served, and reads that it could not serve.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn cache_use(&self) -> (u64, u64, u64) {
         self.core.transfers.sectors.usage()
     }
 
     /// The present limit of the sector cache, in bytes.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn cache_max(&self) -> u64 {
         self.core.transfers.sectors.capacity()
     }
 
     /// Changes the limit of the sector cache.
-    #[doc(hidden)]
+    #[macros::internal]
     pub fn set_cache_max(&self, len: u64) {
         self.core.transfers.sectors.set_capacity(len);
     }
 
     /// Lets the leased and the delegated records take `len` bytes each, if that is more than by default.
-    #[doc(hidden)]
+    #[macros::internal]
     pub fn set_record_memory(&self, len: u64) {
         let len = usize::try_from(len).unwrap_or(usize::MAX);
         self.core.records.set_memory(len);
@@ -351,15 +337,15 @@ impl Client {
     }
 
     /// Adds a cache below the sector cache. Only the first call counts.
-    #[doc(hidden)]
+    #[macros::internal]
     pub fn attach_local_cache(&self, cache: Arc<dyn LocalCache>) {
         self.core.transfers.local.get_or_init(|| cache);
     }
 
     /// Statistics of the cached records, from which this client answers queries about names and attributes by
     /// itself.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn record_use(&self) -> RecordUse {
         self.core.records.usage()
     }
@@ -394,48 +380,48 @@ impl Client {
 
     /// Limits this client and its clones to `rate` bytes of files a second, in each direction. A backup
     /// stream counts as it is read, and again as it is written.
-    #[doc(hidden)]
+    #[macros::internal]
     pub fn limit_rate(&self, rate: u64) {
         self.core.connection.inbound.set_rate(rate);
         self.core.connection.outbound.set_rate(rate);
     }
 
     /// As [`Client::limit_rate`], but reads are free.
-    #[doc(hidden)]
+    #[macros::internal]
     pub fn limit_sending_rate(&self, rate: u64) {
         self.core.connection.outbound.set_rate(rate);
     }
 
     /// The sites of the newest map, if it has any.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn sites(&self) -> Option<Arc<types::sites::Sites>> {
         self.core.connection.sites()
     }
 
     /// Attaches the kernel that gets this client's answers.
-    #[doc(hidden)]
+    #[macros::internal]
     pub fn attach_kernel(&self, kernel: Arc<dyn Kernel>) {
         self.core.records.attach_kernel(kernel);
     }
 
     /// True if, for the next `span`, no other client changes an inode in the kernel without a recall.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn is_protected(&self, inode: InodeId, span: Duration) -> bool {
         self.core.records.are_leased_for(span) || self.core.delegations.has(inode)
     }
 
     /// The number of files and directories on which this client has a lease now.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn lease_count(&self) -> u64 {
         self.core.records.lease_count()
     }
 
     /// How this client uses claims on the files that it [writes coherently](File::write_coherently).
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn claim_use(&self) -> ClaimUse {
         self.core.claims.usage()
     }
@@ -461,6 +447,7 @@ impl Client {
     /// # Errors
     /// If no server answers in time.
     #[macros::boxed]
+    #[macros::internal]
     pub async fn request(&self, request: &MetaRequest, timeout: Duration) -> Result<MetaReply, ClientError> {
         let deadline = runtime::now() + timeout;
         match (self.core.connection.request_with(request, AttemptLimit::Deadline, deadline).await?, request) {
@@ -488,6 +475,7 @@ impl Client {
     /// # Errors
     /// If the server is not in the map, refuses the request, or does not answer within `timeout`.
     #[macros::boxed]
+    #[macros::internal]
     pub async fn ask_data(
         &self,
         node: NodeId,

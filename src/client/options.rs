@@ -104,8 +104,8 @@ impl ClientOptions {
     }
 
     /// These options with a label that names `program`, the process id and the host.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn of_program(self, program: &str) -> Self {
         Self { label: label_of(program), ..self }
     }

@@ -1,10 +1,10 @@
 //! If all metadata servers are lost, a dump and the disks of the data servers bring back all that was dumped,
 //! byte for byte.
 
-use pohmelfs::client::ClientError;
-use pohmelfs::types::{BlockId, ClusterId, NodeId, SessionId};
-use pohmelfs::wire::RpcError;
-use pohmelfs::wire::message::MetaRequest;
+use pohmelfs_base::types::{BlockId, ClusterId, NodeId, SessionId};
+use pohmelfs_base::wire::RpcError;
+use pohmelfs_base::wire::message::MetaRequest;
+use pohmelfs_client::ClientError;
 use pohmelfs_kit::raw::Raw;
 use pohmelfs_kit::{Cluster, Load, Shape, content_of, load, until};
 use serde_json::Value;

@@ -1,9 +1,9 @@
 //! If an operator restores an old dump by mistake, a newer dump can still be restored during the grace
 //! period. Until that period ends, no block that the newer dump needs is deleted.
 
-use pohmelfs::client::{Client, OpenOptions};
-use pohmelfs::types::{Name, ROOT_INODE};
-use pohmelfs::wire::status::GraceStatus;
+use pohmelfs_base::types::{Name, ROOT_INODE};
+use pohmelfs_base::wire::status::GraceStatus;
+use pohmelfs_client::{Client, OpenOptions};
 use pohmelfs_kit::{Cluster, Shape, content_of, load, until};
 use serde_json::Value;
 

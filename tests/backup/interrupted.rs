@@ -2,9 +2,9 @@
 //! did. Until the restore ends, the cluster refuses other requests.
 
 use futures::StreamExt;
-use pohmelfs::types::{BlockId, DumpStamp, RestoreStep, SessionId};
-use pohmelfs::wire::dump::{DumpReply, DumpRequest, RestoreProgress};
-use pohmelfs::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_base::types::{BlockId, DumpStamp, RestoreStep, SessionId};
+use pohmelfs_base::wire::dump::{DumpReply, DumpRequest, RestoreProgress};
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
 use pohmelfs_kit::raw::Raw;
 use pohmelfs_kit::{Cluster, Shape, content_of, load, until};
 

@@ -1,8 +1,8 @@
 //! What a dump has, but its cluster gave up later, blocks nothing after a restore: orphans, retained blocks,
 //! and the names of data servers.
 
-use pohmelfs::client::OpenOptions;
-use pohmelfs::types::ROOT_INODE;
+use pohmelfs_base::types::ROOT_INODE;
+use pohmelfs_client::OpenOptions;
 use pohmelfs_kit::content_of;
 
 use super::retention::{assert_whole, recover, rewrite, shape, start, write};

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use pohmelfs::client::Client;
-use pohmelfs::client::backup::{IfChanged, Position, Progress, Unpacker};
-use pohmelfs::types::Timestamp;
-use pohmelfs::types::snapshots::Snapshot;
+use pohmelfs_base::types::Timestamp;
+use pohmelfs_base::types::snapshots::Snapshot;
+use pohmelfs_client::Client;
+use pohmelfs_client::backup::{IfChanged, Position, Progress, Unpacker};
 use pohmelfs_kit::{Cluster, Shape, mounts, node, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

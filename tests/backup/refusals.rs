@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use bytes::BytesMut;
-use pohmelfs::types::{
+use pohmelfs_base::types::{
     Capacity, ClusterId, DomainLabel, KeyInfo, KeyRole, NodeAddress, NodeId, NodeSpec, pack_record,
 };
-use pohmelfs::wire::message::MetaRequest;
+use pohmelfs_base::wire::message::MetaRequest;
 use pohmelfs_kit::keyed::{Keyed, key};
 use pohmelfs_kit::node::{program, program_at};
 use pohmelfs_kit::raw::Raw;

@@ -3,8 +3,8 @@
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use pohmelfs::client::ExtentLocation;
-use pohmelfs::wire::health::HealthCode;
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_client::ExtentLocation;
 use pohmelfs_kit::{Cluster, Shape, content_of, load, until};
 
 use super::{dump, lose_all_metadata, restore, run};

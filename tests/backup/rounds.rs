@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use pohmelfs::client::backup::{IfChanged, Progress, Unpacker};
-use pohmelfs::client::{Client, ClientError, ExtentLocation, OpenOptions};
-use pohmelfs::types::snapshots::Snapshot;
-use pohmelfs::types::{Attr, FallocateMode, FileKind, RangeChange, RenameMode, SetAttr};
+use pohmelfs_base::types::snapshots::Snapshot;
+use pohmelfs_base::types::{Attr, FallocateMode, FileKind, RangeChange, RenameMode, SetAttr};
+use pohmelfs_client::backup::{IfChanged, Progress, Unpacker};
+use pohmelfs_client::{Client, ClientError, ExtentLocation, OpenOptions};
 use pohmelfs_kit::cluster::Turn;
 use pohmelfs_kit::{Cluster, Shape, content_of, node};
 use rand::rngs::StdRng;

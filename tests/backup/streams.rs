@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use pohmelfs::client::backup::{Progress, samples, verify};
-use pohmelfs::types::KeyRole;
+use pohmelfs_base::types::KeyRole;
+use pohmelfs_client::backup::{Progress, samples, verify};
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use pohmelfs_kit::{mounts, node};
 

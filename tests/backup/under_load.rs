@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use pohmelfs::wire::status::ServerStatus;
+use pohmelfs_base::wire::status::ServerStatus;
 use pohmelfs_kit::{Cluster, Load, Shape, http, until};
 
 use super::{dump, lose_all_metadata, restore};

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use pohmelfs::mount::fuse::{Mount, MountError, Notifier, Options, Transport};
 use pohmelfs_kit::memory_fs::{Memory, until_waiting};
+use pohmelfs_mount::fuse::{Mount, MountError, Notifier, Options, Transport};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 
 /// A mount on a directory of its own.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use pohmelfs::wire::health::HealthCode;
+use pohmelfs_base::wire::health::HealthCode;
 
 #[test]
 fn each_health_code_has_a_section_and_each_section_a_code() {

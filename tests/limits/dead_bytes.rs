@@ -1,6 +1,6 @@
 //! A writer gets no ENOSPC while the data servers have bytes that nobody needs.
 
-use pohmelfs::client::OpenOptions;
+use pohmelfs_client::OpenOptions;
 use pohmelfs_kit::cluster::Turn;
 use pohmelfs_kit::load::read_all;
 use pohmelfs_kit::node::Place;

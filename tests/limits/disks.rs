@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use pohmelfs::client::{Client, PutOptions};
-use pohmelfs::types::FsError;
-use pohmelfs::wire::health::HealthCode;
+use pohmelfs_base::types::FsError;
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_client::{Client, PutOptions};
 use pohmelfs_kit::cluster::Turn;
 use pohmelfs_kit::load::read_all;
 use pohmelfs_kit::node::Place;

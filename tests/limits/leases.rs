@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use pohmelfs::types::{Cookie, Cred, Epoch, InodeId, Level, Query};
-use pohmelfs::wire::message::{Holder, MetaReply, MetaRequest, RecordsRequest};
+use pohmelfs_base::types::{Cookie, Cred, Epoch, InodeId, Level, Query};
+use pohmelfs_base::wire::message::{Holder, MetaReply, MetaRequest, RecordsRequest};
 use pohmelfs_kit::raw::{self, Raw};
 use pohmelfs_kit::{Cluster, Shape};
 

@@ -8,11 +8,11 @@ mod leases;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pohmelfs::types::{
+use pohmelfs_base::types::{
     Cookie, Cred, Epoch, Extent, ExtentSource, InodeId, Name, OpenSession, Publish, Query, ROOT_INODE,
     SessionId, Update, UpdateReply, codec,
 };
-use pohmelfs::wire::message::{KeepAlive, MetaRequest, Reading, kind};
+use pohmelfs_base::wire::message::{KeepAlive, MetaRequest, Reading, kind};
 use pohmelfs_kit::raw::{self, Raw};
 use pohmelfs_kit::{Cluster, Load, Shape, until};
 
@@ -174,7 +174,7 @@ async fn a_flood_of_requests_does_not_delay_other_clients() {
                 raw.send(&batch).await.unwrap();
                 for _ in 0..64 {
                     let error = raw.receive().await.unwrap().header.flags;
-                    if error.has(pohmelfs::wire::frame::Flags::ERROR) { busy += 1 } else { done += 1 }
+                    if error.has(pohmelfs_base::wire::frame::Flags::ERROR) { busy += 1 } else { done += 1 }
                 }
                 next += 64;
             }

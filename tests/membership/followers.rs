@@ -1,6 +1,6 @@
 //! Followers give leases, and a follower rewrites files.
 
-use pohmelfs::types::{Name, ROOT_INODE, SetAttr};
+use pohmelfs_base::types::{Name, ROOT_INODE, SetAttr};
 use pohmelfs_kit::fragments::{append, layout};
 use pohmelfs_kit::{Cluster, Shape, until};
 

@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
-use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::status::states::RaftState;
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_base::wire::status::states::RaftState;
 use pohmelfs_kit::node::Node;
 use pohmelfs_kit::{Cluster, until};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use pohmelfs::runtime;
-use pohmelfs::types::{ROOT_INODE, SetAttr};
+use pohmelfs_base::types::{ROOT_INODE, SetAttr};
 use pohmelfs_kit::{Cluster, until};
+use pohmelfs_transport::runtime;
 
 use super::done;
 

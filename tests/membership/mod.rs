@@ -10,7 +10,7 @@ mod refusals;
 mod replace;
 mod transfer;
 
-use pohmelfs::wire::status::states::RaftState;
+use pohmelfs_base::wire::status::states::RaftState;
 use pohmelfs_kit::{Cluster, until};
 use serde_json::Value;
 

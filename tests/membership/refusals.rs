@@ -2,8 +2,8 @@
 
 use std::process::Stdio;
 
-use pohmelfs::types::{Capacity, DomainLabel, FsError, NodeAddress, NodeId, NodeSpec};
-use pohmelfs::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_base::types::{Capacity, DomainLabel, FsError, NodeAddress, NodeId, NodeSpec};
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
 use pohmelfs_kit::node::program;
 use pohmelfs_kit::raw::Raw;
 use pohmelfs_kit::{Cluster, Shape, until};

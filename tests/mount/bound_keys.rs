@@ -8,8 +8,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use pohmelfs::types::limits::{KeyLimit, LimitedKey};
-use pohmelfs::types::{KeyInfo, KeyUsers};
+use pohmelfs_base::types::limits::{KeyLimit, LimitedKey};
+use pohmelfs_base::types::{KeyInfo, KeyUsers};
 use pohmelfs_kit::keyed::{Keyed, key_for};
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::{Cluster, until};

@@ -103,7 +103,7 @@ async fn the_end_of_a_long_scan_is_kept_only_if_it_is_repeated_or_warmed() {
     let scanner = Mount::start(&cluster, "scanner", &["-o", "memory=1G"]).await;
     let bytes = vec![7; usize::try_from(LEN).unwrap()];
     let file = File::create(scanner.path("long")).unwrap();
-    file.write_all_at(&bytes, pohmelfs::client::Reader::SCAN_AFTER).unwrap();
+    file.write_all_at(&bytes, pohmelfs_client::Reader::SCAN_AFTER).unwrap();
     file.sync_all().unwrap();
     drop(file);
     let kept_after_scan = || {

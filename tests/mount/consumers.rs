@@ -3,7 +3,7 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use pohmelfs::types::KeyRole;
+use pohmelfs_base::types::KeyRole;
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::node::program_at;

@@ -6,8 +6,8 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use pohmelfs::client::Client;
-use pohmelfs::types::{BlockId, ExtentSource};
+use pohmelfs_base::types::{BlockId, ExtentSource};
+use pohmelfs_client::Client;
 use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::{Cluster, until};
 use rustix::fs::copy_file_range;

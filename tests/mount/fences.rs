@@ -4,9 +4,9 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
-use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::status::clients::Locks;
-use pohmelfs::wire::status::states::ListedLockState;
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_base::wire::status::clients::Locks;
+use pohmelfs_base::wire::status::states::ListedLockState;
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::{Cluster, seed, until};
 

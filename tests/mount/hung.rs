@@ -1,8 +1,8 @@
 //! One directory of a data server is on a mount whose program stops answering.
 
-use pohmelfs::types::{KeyRole, NodeState};
-use pohmelfs::wire::health::{Finding, HealthCode, Severity};
-use pohmelfs::wire::status::ServerRole;
+use pohmelfs_base::types::{KeyRole, NodeState};
+use pohmelfs_base::wire::health::{Finding, HealthCode, Severity};
+use pohmelfs_base::wire::status::ServerRole;
 use pohmelfs_kit::cluster::free_ports;
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::node::{Node, Place};

@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, ch
 use std::path::Path;
 use std::process::Command;
 
-use pohmelfs::types::space::{Account, Limit};
+use pohmelfs_base::types::space::{Account, Limit};
 use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::until;
 use rustix::fs::{FallocateFlags, SeekFrom, XattrFlags, fallocate, seek, setxattr};

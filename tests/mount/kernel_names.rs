@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pohmelfs::types::{FsError, InodeId};
+use pohmelfs_base::types::{FsError, InodeId};
 use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::{Cluster, until};
 use rustix::fs::{CWD, FileType, Mode, RenameFlags, mknodat, renameat_with};

@@ -9,8 +9,8 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use pohmelfs::wire::status::clients::{Clients, Locks, SessionStatus};
-use pohmelfs::wire::status::states::ListedLockState;
+use pohmelfs_base::wire::status::clients::{Clients, Locks, SessionStatus};
+use pohmelfs_base::wire::status::states::ListedLockState;
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::{Cluster, Shape, until};
 

@@ -93,7 +93,7 @@ fn describe(dir: &Path, of_cluster: bool) -> Vec<String> {
         let has_mark = lgetxattr(path, "user.mark", &mut mark).is_ok();
         let file = m
             .is_file()
-            .then(|| (m.len(), m.nlink(), pohmelfs::types::Checksum::of(&fs::read(path).unwrap())));
+            .then(|| (m.len(), m.nlink(), pohmelfs_base::types::Checksum::of(&fs::read(path).unwrap())));
         let below = m.is_dir().then(|| describe(path, of_cluster).join(", "));
         let own = of_cluster.then(|| (m.ino(), m.modified().unwrap(), m.ctime(), m.ctime_nsec(), m.blocks()));
         format!("{:?}", (path.file_name(), m.mode(), m.uid(), has_mark, mark, file, below, own))

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use pohmelfs::types::{KeyInfo, KeyRole, KeyUsers};
+use pohmelfs_base::types::{KeyInfo, KeyRole, KeyUsers};
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::node::program_path;

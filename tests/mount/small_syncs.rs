@@ -6,7 +6,7 @@ use std::io::Write;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-use pohmelfs::client::ExtentLocation;
+use pohmelfs_client::ExtentLocation;
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::{Cluster, Shape};
 

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use pohmelfs::types::space::{Account, Limit};
-use pohmelfs::types::{FsError, KeyRole, SetAttr};
+use pohmelfs_base::types::space::{Account, Limit};
+use pohmelfs_base::types::{FsError, KeyRole, SetAttr};
 use pohmelfs_kit::cluster::Turn;
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use pohmelfs_kit::mounts::{Mount, blocking, possible};

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
-use pohmelfs::mount::status::MountStatus;
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::{Share, until};
+use pohmelfs_mount::status::MountStatus;
 
 const OPEN_COUNT: u64 = 20;
 

@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::{Command, Output};
 
-use pohmelfs::types::KeyRole;
+use pohmelfs_base::types::KeyRole;
 use pohmelfs_kit::Cluster;
 use pohmelfs_kit::keyed::{Keyed, key};
 use pohmelfs_kit::mounts::{blocking, possible};

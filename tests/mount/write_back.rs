@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
 
-use pohmelfs::mount::status::MountStatus;
 use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::{Cluster, Shape, until};
+use pohmelfs_mount::status::MountStatus;
 
 use super::two_mounts::past;
 

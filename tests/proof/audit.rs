@@ -4,7 +4,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Child, ExitStatus};
 
-use pohmelfs::wire::health::HealthCode;
+use pohmelfs_base::wire::health::HealthCode;
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::{Cluster, until};
 use rustix::process::{Pid, Signal, kill_process};

@@ -4,17 +4,17 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use bytes::Bytes;
-use pohmelfs::client::Client;
-use pohmelfs::runtime::disk::Watchdog;
-use pohmelfs::types::{
+use pohmelfs_base::types::{
     ClusterId, Cred, FileKind, MakeNode, Name, NameError, OpenSession, ROOT_INODE, SessionId, Update, codec,
 };
-use pohmelfs::wire::frame::{Flags, HEADER_LEN, Header, KIND_HELLO, META_LEN_MAX, PAYLOAD_LEN_MAX};
-use pohmelfs::wire::message::{MetaRequest, kind};
-use pohmelfs::wire::{Class, Greeting, Hello, PROTOCOL_VERSION, Role, RpcError, VersionRange};
+use pohmelfs_base::wire::frame::{Flags, HEADER_LEN, Header, KIND_HELLO, META_LEN_MAX, PAYLOAD_LEN_MAX};
+use pohmelfs_base::wire::message::{MetaRequest, kind};
+use pohmelfs_base::wire::{Class, Greeting, Hello, PROTOCOL_VERSION, Role, RpcError, VersionRange};
+use pohmelfs_client::Client;
 use pohmelfs_kit::node::Node;
 use pohmelfs_kit::raw::{Raw, frame, hello, request};
 use pohmelfs_kit::{Cluster, Load, http, rounds, seed, until};
+use pohmelfs_transport::runtime::disk::Watchdog;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

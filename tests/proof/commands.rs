@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
-use pohmelfs::types::{SetAttr, SetTime, Timestamp};
+use pohmelfs_base::types::{SetAttr, SetTime, Timestamp};
 use pohmelfs_kit::Cluster;
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use pohmelfs::types::{Cookie, DirEntry, ExtentSource, InodeId, Query, QueryReply, ROOT_INODE};
+use pohmelfs_base::types::{Cookie, DirEntry, ExtentSource, InodeId, Query, QueryReply, ROOT_INODE};
 use pohmelfs_kit::load::{read_all, write_file};
 use pohmelfs_kit::raw::Raw;
 use pohmelfs_kit::{Cluster, Load, Shape, content_of, seed, until};
@@ -85,9 +85,9 @@ async fn a_damaged_block_is_never_returned() {
     // While only a damaged replica can be reached, the read fails.
     cluster.nodes[damaged[0]].start();
     cluster.ready_data(damaged[0]).await;
-    let options = pohmelfs::client::ClientOptions {
+    let options = pohmelfs_client::ClientOptions {
         call_timeout: std::time::Duration::from_secs(3),
-        ..pohmelfs::client::ClientOptions::default()
+        ..pohmelfs_client::ClientOptions::default()
     };
     let hasty = cluster.client_with(options).await;
     match read_all(&hasty, "/victim").await {

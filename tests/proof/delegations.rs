@@ -1,8 +1,8 @@
 //! Clients that write back keep the promises of keys and policies.
 
-use pohmelfs::client::ExtentLocation;
-use pohmelfs::types::{KeyRole, ROOT_INODE};
 use pohmelfs::{Client, OpenOptions};
+use pohmelfs_base::types::{KeyRole, ROOT_INODE};
+use pohmelfs_client::ExtentLocation;
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use pohmelfs_kit::{Cluster, until};
 

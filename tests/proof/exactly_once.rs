@@ -2,11 +2,11 @@
 //! reply.
 
 use bytes::Bytes;
-use pohmelfs::types::{
+use pohmelfs_base::types::{
     Extent, ExtentSource, FsError, InodeId, Name, Publish, QueryReply, ROOT_INODE, Rename, RenameMode,
     Unlink, Update, UpdateReply, UpdateResult,
 };
-use pohmelfs::wire::message::{KeepAlive, MetaReply, MetaRequest};
+use pohmelfs_base::wire::message::{KeepAlive, MetaReply, MetaRequest};
 use pohmelfs_kit::raw::{Raw, Stubborn, make, request};
 use pohmelfs_kit::{Cluster, rounds, seed, until};
 use rand::rngs::StdRng;

@@ -1,6 +1,6 @@
 //! `pohmelfs watch` prints what other commands change, and continues after a cursor when the leader has died.
 
-use pohmelfs::types::RenameMode;
+use pohmelfs_base::types::RenameMode;
 use pohmelfs_kit::Cluster;
 use serde_json::Value;
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use pohmelfs::types::{FsError, QueryReply, ROOT_INODE, UpdateReply};
+use pohmelfs_base::types::{FsError, QueryReply, ROOT_INODE, UpdateReply};
 use pohmelfs_kit::raw::{Raw, make, request};
 use pohmelfs_kit::{Cluster, Load, rounds, until};
 

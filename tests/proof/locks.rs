@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use pohmelfs::types::{
+use pohmelfs_base::types::{
     Cred, Epoch, FsError, FsResult, Lock, LockKind, LockOwner, LockRange, Name, Query, QueryReply,
     ROOT_INODE, RequestId, SessionId, Unlock, Update, UpdateReply, codec,
 };
-use pohmelfs::wire::frame::{Flags, Frame};
-use pohmelfs::wire::message::{MetaReply, MetaRequest, Reading};
+use pohmelfs_base::wire::frame::{Flags, Frame};
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest, Reading};
 use pohmelfs_kit::raw::{Raw, make, request};
 use pohmelfs_kit::{Cluster, until};
 

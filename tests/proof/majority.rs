@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use pohmelfs::client::{ClientError, ClientOptions};
-use pohmelfs::wire::message::{KeepAlive, MetaRequest};
+use pohmelfs_base::wire::message::{KeepAlive, MetaRequest};
+use pohmelfs_client::{ClientError, ClientOptions};
 use pohmelfs_kit::raw::Raw;
 use pohmelfs_kit::{Cluster, LONG, Load};
 

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::status::ClusterStatus;
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_base::wire::status::ClusterStatus;
 use pohmelfs_kit::cluster::free_ports;
 use pohmelfs_kit::load::{read_all, write_file};
 use pohmelfs_kit::node::{Node, Place};

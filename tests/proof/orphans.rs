@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use pohmelfs::client::{Client, ClientOptions, OpenOptions};
-use pohmelfs::types::{Name, ROOT_INODE};
+use pohmelfs_base::types::{Name, ROOT_INODE};
+use pohmelfs_client::{Client, ClientOptions, OpenOptions};
 use pohmelfs_kit::{Cluster, until};
 
 const LEN: usize = 300_000;
@@ -58,7 +58,7 @@ impl Drop for Mortal {
 
 async fn put(client: &Client, name: &str) {
     let bytes = vec![u8::try_from(name.len()).unwrap(); LEN];
-    client.put(&bytes[..], format!("/{name}"), pohmelfs::client::PutOptions::default()).await.unwrap();
+    client.put(&bytes[..], format!("/{name}"), pohmelfs_client::PutOptions::default()).await.unwrap();
 }
 
 async fn blocks_are(cluster: &Cluster, what: &str, wanted: u64) {

@@ -2,9 +2,9 @@
 //!
 //! The holder has a runtime of one thread, and stands still whenever the test does not drive that runtime.
 
-use pohmelfs::types::space::{Account, Limit};
-use pohmelfs::types::{FsError, InodeId, Name, ROOT_INODE, Rename, RenameMode, SetAttr, Update};
 use pohmelfs::{Client, OpenOptions};
+use pohmelfs_base::types::space::{Account, Limit};
+use pohmelfs_base::types::{FsError, InodeId, Name, ROOT_INODE, Rename, RenameMode, SetAttr, Update};
 use pohmelfs_kit::raw::{self, Raw};
 use pohmelfs_kit::{Cluster, until};
 use tokio::runtime::{Builder, Runtime};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use pohmelfs::Key;
-use pohmelfs::wire::health::HealthCode;
+use pohmelfs_base::wire::health::HealthCode;
 use pohmelfs_kit::{Cluster, Load, Shape, until};
 
 /// Runs a command; `@` stands for the directory of the cluster. Returns its output, or its error.

@@ -1,6 +1,6 @@
 //! A connection for consensus moves to the runtime that the handler names.
 
-use pohmelfs::runtime::{Handle, Local};
+use pohmelfs_transport::runtime::{Handle, Local};
 
 use super::*;
 

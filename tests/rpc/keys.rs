@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use pohmelfs::net::{Authority, HandshakeLimit, Key, Proof};
-use pohmelfs::runtime::wall_clock;
-use pohmelfs::types::{KeyInfo, KeyRole, KeySerial, Timestamp};
+use pohmelfs_base::types::{KeyInfo, KeyRole, KeySerial, Timestamp};
+use pohmelfs_transport::net::{Authority, HandshakeLimit, Key, Proof};
+use pohmelfs_transport::runtime::wall_clock;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -323,7 +323,7 @@ fn a_flood_displaces_only_connections_of_its_own_address() {
 /// The encoding of `KeyInfo` must never change, because existing key files contain it.
 #[test]
 fn the_encoding_of_key_info_never_changes() {
-    let users = pohmelfs::types::KeyUsers::Only { uid: 7, gid: 8 };
+    let users = pohmelfs_base::types::KeyUsers::Only { uid: 7, gid: 8 };
     let info = KeyInfo { read_only: true, users, begins: Timestamp(3), expires: Timestamp(5), ..client() };
     assert_eq!(codec::encode(&info).unwrap(), b"\x02\x06laptop\x02\x01\x07/photos\x01\x02\x07\x08\x06\x0a");
     assert_eq!(codec::encode(&server()).unwrap()[..10], *b"\x01\x04host\0\0\0\0");

@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use pohmelfs::net::{ChannelOptions, Limits};
-use pohmelfs::runtime::timeout;
-use pohmelfs::wire::frame::{Decoder, Flags, widest};
-use pohmelfs::wire::{Hello, Role, RpcError};
+use pohmelfs_base::wire::frame::{Decoder, Flags, widest};
+use pohmelfs_base::wire::{Hello, Role, RpcError};
+use pohmelfs_transport::net::{ChannelOptions, Limits};
+use pohmelfs_transport::runtime::timeout;
 
 use super::{
     ECHO, ECHO_LATER, GATED, LARGE, LARGE_LATER, LONG, Raw, any, echo, frame, serve, serve_at, until,

@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use pohmelfs::net::{Channel, ChannelOptions, Handler, Limits, PeerInfo, Reply, Request, Server};
-use pohmelfs::runtime::{Tasks, spawn, timeout, yield_now};
-use pohmelfs::types::{ClusterId, NodeAddress, NodeId, codec};
-use pohmelfs::wire::frame::{Decoder, Flags, Frame, Header, KIND_HELLO, PAYLOAD_LEN_MAX, widest};
-use pohmelfs::wire::{Applied, Class, Greeting, Hello, PROTOCOL_VERSION, Role, RpcError, VersionRange};
+use pohmelfs_base::types::{ClusterId, NodeAddress, NodeId, codec};
+use pohmelfs_base::wire::frame::{Decoder, Flags, Frame, Header, KIND_HELLO, PAYLOAD_LEN_MAX, widest};
+use pohmelfs_base::wire::{Applied, Class, Greeting, Hello, PROTOCOL_VERSION, Role, RpcError, VersionRange};
+use pohmelfs_transport::net::{Channel, ChannelOptions, Handler, Limits, PeerInfo, Reply, Request, Server};
+use pohmelfs_transport::runtime::{Tasks, spawn, timeout, yield_now};
 use proptest::prelude::{ProptestConfig, any as arbitrary, proptest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

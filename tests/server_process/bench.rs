@@ -1,9 +1,9 @@
 //! `pohmelfs bench`, and the probes that servers answer for it.
 
-use pohmelfs::net::probe::Target;
-use pohmelfs::types::{KeyRole, NodeId};
-use pohmelfs::wire::probe::{Member, Probe, Probed};
+use pohmelfs_base::types::{KeyRole, NodeId};
+use pohmelfs_base::wire::probe::{Member, Probe, Probed};
 use pohmelfs_kit::Cluster;
+use pohmelfs_transport::net::probe::Target;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bench_reports_what_its_key_may_measure_and_leaves_nothing() {

@@ -1,7 +1,7 @@
 //! Machines join, get fast disks, go into maintenance and retire, by the commands that the program prints.
 
-use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::status::ClusterStatus;
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_base::wire::status::ClusterStatus;
 use rustix::process::Signal;
 use serde_json::json;
 

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use pohmelfs::client::{Client, ClientOptions};
-use pohmelfs::types::NodeAddress;
+use pohmelfs_base::types::NodeAddress;
+use pohmelfs_client::{Client, ClientOptions};
 use pohmelfs_kit::cluster::SPARE_PORTS;
 use rand::RngExt;
 use rustix::process::{Pid, Signal, kill_process};
@@ -104,7 +104,8 @@ impl Drop for Running {
 
 /// The first of the ports of a new machine.
 pub(super) fn free_port() -> u16 {
-    let is_free = |port: &u16| [0, 10, 20, 30, 50, 60].iter().all(|n| pohmelfs::net::is_free(&at(port + n)));
+    let is_free =
+        |port: &u16| [0, 10, 20, 30, 50, 60].iter().all(|n| pohmelfs_transport::net::is_free(&at(port + n)));
     std::iter::repeat_with(|| rand::rng().random_range(SPARE_PORTS)).find(is_free).unwrap()
 }
 
@@ -269,7 +270,7 @@ fn key_files_have_the_requested_rights_and_only_their_owner_can_read_them() {
     let before = info();
     assert!(before.path.as_deref() == Some("/photos/2024") && before.read_only);
     assert!(
-        before.begins.plus_millis(86_400_000) < pohmelfs::runtime::wall_clock(),
+        before.begins.plus_millis(86_400_000) < pohmelfs_transport::runtime::wall_clock(),
         "a clock may be a day late"
     );
     // Save the files as an editor on Windows does: with CRLF and a byte order mark.

@@ -18,12 +18,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use pohmelfs::mount::fuse::{
+use pohmelfs_base::types::FileKind;
+use pohmelfs_mount::fuse::{
     Answer, Attr, DirPage, Entry, Errno, Filesystem, Interrupt, Lock, LockKind, Mount, Notifier, Op,
     OpenFlags, Opened, Options, Request, SetAttr, Statfs, Transport,
 };
-use pohmelfs::runtime::disk::{CrashKeeps, Disk, DiskFile, MemoryDisk};
-use pohmelfs::types::FileKind;
+use pohmelfs_transport::runtime::disk::{CrashKeeps, Disk, DiskFile, MemoryDisk};
 use tokio::sync::Notify;
 
 const BLOCK_LEN: u32 = 4096;
@@ -115,7 +115,7 @@ fn errno(error: &io::Error) -> Errno {
 }
 
 fn attr(inode: u64, kind: FileKind, size: u64) -> Attr {
-    let now = pohmelfs::runtime::wall_clock();
+    let now = pohmelfs_transport::runtime::wall_clock();
     Attr {
         inode,
         kind,

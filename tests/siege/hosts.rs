@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use pohmelfs::mount::fuse::Mount;
 use pohmelfs_kit::node::Place;
+use pohmelfs_mount::fuse::Mount;
 
 use super::disk::FailingDisk;
 

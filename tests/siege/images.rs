@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use pohmelfs::wire::status::Health;
+use pohmelfs_base::wire::status::Health;
 use pohmelfs_kit::content_of;
 use pohmelfs_kit::judges::invariants::true_health;
 use rand::rngs::StdRng;

@@ -13,8 +13,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pohmelfs::client::{Client, ClientOptions};
-use pohmelfs::types::NodeAddress;
+use pohmelfs_base::types::NodeAddress;
+use pohmelfs_client::{Client, ClientOptions};
 use pohmelfs_kit::judges::invariants::{true_health, whole_namespace, whole_replicas};
 use pohmelfs_kit::judges::workload::{self, Work};
 use pohmelfs_kit::judges::{Clock, judge, snapshots, tenants};

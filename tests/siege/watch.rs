@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use pohmelfs::wire::status::ServerStatus;
-use pohmelfs::wire::status::states::RaftState;
+use pohmelfs_base::wire::status::ServerStatus;
+use pohmelfs_base::wire::status::states::RaftState;
 use pohmelfs_kit::Cluster;
 use pohmelfs_kit::http;
 use pohmelfs_kit::judges::invariants::Watch;

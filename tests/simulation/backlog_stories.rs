@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use pohmelfs::client::{Client, File, OpenOptions};
-use pohmelfs::net::simulated::Line;
-use pohmelfs::runtime;
-use pohmelfs::types::{Cred, InodeId, ROOT_INODE};
+use pohmelfs_base::types::{Cred, InodeId, ROOT_INODE};
+use pohmelfs_client::{Client, File, OpenOptions};
+use pohmelfs_transport::net::simulated::Line;
+use pohmelfs_transport::runtime;
 
 use super::cluster::META;
 use super::delegation_stories::{mkdir, name};

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use pohmelfs::client::{ClientError, OpenOptions};
-use pohmelfs::runtime;
-use pohmelfs::types::KeyRole;
+use pohmelfs_base::types::KeyRole;
+use pohmelfs_client::{ClientError, OpenOptions};
 use pohmelfs_kit::content_of;
 use pohmelfs_kit::judges::keys;
+use pohmelfs_transport::runtime;
 
 use super::cluster::meta_addresses;
 use super::delegation_stories::name;

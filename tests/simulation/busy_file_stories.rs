@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pohmelfs::client::{Client, ExtentLocation, OpenOptions};
-use pohmelfs::runtime;
+use pohmelfs_client::{Client, ExtentLocation, OpenOptions};
+use pohmelfs_transport::runtime;
 
 use super::cluster::META;
 use super::stage::{SHORT, Stage};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use pohmelfs::runtime::{self, simulated};
-use pohmelfs::types::{InodeId, ROOT_INODE};
+use pohmelfs_base::types::{InodeId, ROOT_INODE};
+use pohmelfs_transport::runtime::{self, simulated};
 
 use super::cluster::META;
 use super::delegation_stories::name;

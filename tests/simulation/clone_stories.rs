@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pohmelfs::client::{Client, File};
-use pohmelfs::runtime;
-use pohmelfs::types::{Cred, FileKind, InodeId, MakeNode, ROOT_INODE, SetAttr};
+use pohmelfs_base::types::{Cred, FileKind, InodeId, MakeNode, ROOT_INODE, SetAttr};
+use pohmelfs_client::{Client, File};
+use pohmelfs_transport::runtime;
 
 use super::cluster::META;
 use super::delegation_stories::{PACKED, mkdir, name};

@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pohmelfs::cli::Operator;
-use pohmelfs::config::{DataConfig, MetaConfig, MetaLimits, Peer};
-use pohmelfs::data::DataServer;
-use pohmelfs::meta::MetaServer;
-use pohmelfs::net::simulated::{HostId, Network};
-use pohmelfs::types::{KeyRole, Level, NodeAddress, NodeId};
-use pohmelfs::wire::status::states::RaftState;
-use pohmelfs::wire::status::{MetaStatus, StatusSource};
+use pohmelfs_base::types::{KeyRole, Level, NodeAddress, NodeId};
+use pohmelfs_base::wire::status::states::RaftState;
+use pohmelfs_base::wire::status::{MetaStatus, StatusSource};
+use pohmelfs_config::{DataConfig, MetaConfig, MetaLimits, Peer};
+use pohmelfs_data::DataServer;
 use pohmelfs_kit::judges::keys;
+use pohmelfs_meta::MetaServer;
+use pohmelfs_transport::net::simulated::{HostId, Network};
 use tokio::sync::Notify;
 
 use super::effects;
@@ -269,7 +269,7 @@ impl Cluster {
         effects::note(Feature::Ambushes);
         self.cut_off(winner.host, true, true, true);
         for voter in self.looks().into_iter().filter(|look| look.host != winner.host) {
-            self.power_off(voter.host, pohmelfs::runtime::random_u64());
+            self.power_off(voter.host, pohmelfs_transport::runtime::random_u64());
             self.start(voter.host);
         }
     }
@@ -368,7 +368,7 @@ fn ip_of(host: usize) -> String {
 }
 
 /// True if the identity file on `disk` names a cluster.
-fn knows_cluster(disk: &dyn pohmelfs::runtime::disk::Disk) -> bool {
+fn knows_cluster(disk: &dyn pohmelfs_transport::runtime::disk::Disk) -> bool {
     disk.read("/meta/pohmelfs-meta".as_ref()).is_ok_and(|identity| identity.get(12) == Some(&1))
 }
 
@@ -416,7 +416,7 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
             config.program.levels.last = Level::SERVED;
         }
         if shared.features.has(Feature::UnequalTimers) {
-            let min = 150 << pohmelfs::runtime::random_below(4);
+            let min = 150 << pohmelfs_transport::runtime::random_below(4);
             config.timers.election_ms_min = min;
             config.timers.election_ms_max = 2 * min;
         }

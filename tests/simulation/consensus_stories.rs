@@ -1,11 +1,11 @@
 //! Stories about the basic promises of the replicated log, in orders of events that few seeds produce.
 //! Server 0 leads at first.
 
-use pohmelfs::runtime::disk::Disk;
-use pohmelfs::types::{Cred, Epoch, Query, ROOT_INODE};
-use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::message::{MetaReply, MetaRequest, Reading};
+use pohmelfs_base::types::{Cred, Epoch, Query, ROOT_INODE};
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest, Reading};
 use pohmelfs_kit::judges::invariants::true_health::{ask, channel};
+use pohmelfs_transport::runtime::disk::Disk;
 
 use super::cluster::{META, address_of, node_of};
 use super::delegation_stories::{mkdir, name};

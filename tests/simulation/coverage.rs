@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pohmelfs::types::Tier;
+use pohmelfs_base::types::Tier;
 
 use super::effects::{self, Effect};
 use super::features::Feature::*;

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use pohmelfs::client::{Client, ClientError, OpenOptions};
-use pohmelfs::net::simulated::{HostId, Network};
-use pohmelfs::runtime;
-use pohmelfs::types::{FsError, InodeId, ROOT_INODE};
+use pohmelfs_base::types::{FsError, InodeId, ROOT_INODE};
+use pohmelfs_client::{Client, ClientError, OpenOptions};
+use pohmelfs_transport::net::simulated::{HostId, Network};
+use pohmelfs_transport::runtime;
 
 use super::cluster::{META, meta_addresses};
 use super::delegation_stories::{Held, PACKED, mkdir, name};

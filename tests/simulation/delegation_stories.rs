@@ -9,11 +9,11 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use pohmelfs::client::{Client, ClientError, OpenOptions, Reader};
-use pohmelfs::runtime;
-use pohmelfs::types::{
+use pohmelfs_base::types::{
     Cookie, FileKind, FsError, InodeId, MakeNode, Name, ROOT_INODE, Rename, RenameMode, SessionId, SetAttr,
 };
+use pohmelfs_client::{Client, ClientError, OpenOptions, Reader};
+use pohmelfs_transport::runtime;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};

@@ -12,10 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use pohmelfs::client::{Client, ClientError};
-use pohmelfs::runtime;
-use pohmelfs::types::{Cred, FileKind, FsError, InodeId, KeyRole, MakeNode, Name, ROOT_INODE, SessionId};
+use pohmelfs_base::types::{
+    Cred, FileKind, FsError, InodeId, KeyRole, MakeNode, Name, ROOT_INODE, SessionId,
+};
+use pohmelfs_client::{Client, ClientError};
 use pohmelfs_kit::judges::keys;
+use pohmelfs_transport::runtime;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

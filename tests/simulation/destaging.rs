@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pohmelfs::client::{Client, ClientError, ExtentLocation, OpenOptions, Reader};
-use pohmelfs::runtime;
+use pohmelfs_client::{Client, ClientError, ExtentLocation, OpenOptions, Reader};
 use pohmelfs_kit::content_of;
+use pohmelfs_transport::runtime;
 
 use super::cluster::meta_addresses;
 use super::delegation_stories::name;

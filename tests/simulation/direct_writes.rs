@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use pohmelfs::client::{Client, ClientError, File, Kernel, Reader};
-use pohmelfs::runtime;
-use pohmelfs::types::InodeId;
+use pohmelfs_base::types::InodeId;
+use pohmelfs_client::{Client, ClientError, File, Kernel, Reader};
+use pohmelfs_transport::runtime;
 
 use super::cluster::META;
 use super::stage::{SHORT, Stage};

@@ -9,15 +9,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pohmelfs::client::{Client, ExtentLocation};
-use pohmelfs::runtime::disk::{Disk, MemoryDisk};
-use pohmelfs::runtime::{self, random_below};
-use pohmelfs::types::{Erasure, FilesOrder, Policy, ROOT_INODE, SetAttr, SetTime, StorageClass, Timestamp};
-use pohmelfs::wire::dump::{BackupRequest, DumpReply, DumpRequest};
-use pohmelfs::wire::message::{MetaReply, MetaRequest};
-use pohmelfs::wire::recovery::Order;
-use pohmelfs::wire::status::Health;
+use pohmelfs_base::types::{
+    Erasure, FilesOrder, Policy, ROOT_INODE, SetAttr, SetTime, StorageClass, Timestamp,
+};
+use pohmelfs_base::wire::dump::{BackupRequest, DumpReply, DumpRequest};
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_base::wire::recovery::Order;
+use pohmelfs_base::wire::status::Health;
+use pohmelfs_client::{Client, ExtentLocation};
 use pohmelfs_kit::judges::invariants::true_health::{ask, channel, status, watch};
+use pohmelfs_transport::runtime::disk::{Disk, MemoryDisk};
+use pohmelfs_transport::runtime::{self, random_below};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};

@@ -1,11 +1,11 @@
 //! Stories about the disks of data servers: what a small write costs them, and what a power cut leaves.
 
 use bytes::Bytes;
-use pohmelfs::client::OpenOptions;
-use pohmelfs::runtime::disk::Disk;
-use pohmelfs::types::NodeId;
-use pohmelfs::wire::message::{DataReply, DataRequest};
-use pohmelfs::wire::status::ServerStatus;
+use pohmelfs_base::types::NodeId;
+use pohmelfs_base::wire::message::{DataReply, DataRequest};
+use pohmelfs_base::wire::status::ServerStatus;
+use pohmelfs_client::OpenOptions;
+use pohmelfs_transport::runtime::disk::Disk;
 
 use super::cluster::META;
 use super::new_disks;

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use pohmelfs::net::simulated::{HostId, Network};
-use pohmelfs::types::{Attr, InodeId};
+use pohmelfs_base::types::{Attr, InodeId};
+use pohmelfs_transport::net::simulated::{HostId, Network};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::cluster::{Cluster, meta_addresses};

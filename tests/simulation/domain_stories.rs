@@ -4,15 +4,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures::FutureExt;
-use pohmelfs::client::{Client, OpenOptions};
-use pohmelfs::net::simulated::Line;
-use pohmelfs::types::{BLOCK_LEN_MAX, Job, NodeId};
-use pohmelfs::wire::PageTopic;
-use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::message::{MetaReply, MetaRequest};
-use pohmelfs::wire::recovery::{Order, Ordered};
-use pohmelfs::wire::status::{ClusterStatus, Health, report_in};
+use pohmelfs_base::types::{BLOCK_LEN_MAX, Job, NodeId};
+use pohmelfs_base::wire::PageTopic;
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_base::wire::recovery::{Order, Ordered};
+use pohmelfs_base::wire::status::{ClusterStatus, Health, report_in};
+use pohmelfs_client::{Client, OpenOptions};
 use pohmelfs_kit::content_of;
+use pohmelfs_transport::net::simulated::Line;
 
 use super::cluster::{META, meta_addresses, operator_at};
 use super::delegation_stories::name;

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pohmelfs::client::{Client, ClientError, OpenOptions};
-use pohmelfs::runtime;
-use pohmelfs::types::FallocateMode::{Allocate, Collapse, Insert, Punch, Zero};
-use pohmelfs::types::{InodeId, KeyRole};
+use pohmelfs_base::types::FallocateMode::{Allocate, Collapse, Insert, Punch, Zero};
+use pohmelfs_base::types::{InodeId, KeyRole};
+use pohmelfs_client::{Client, ClientError, OpenOptions};
 use pohmelfs_kit::judges::keys;
+use pohmelfs_transport::runtime;
 
 use super::cluster::meta_addresses;
 use super::delegation_stories::name;

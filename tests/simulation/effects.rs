@@ -8,11 +8,11 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use pohmelfs::namespace::Op;
-use pohmelfs::types::objects::ObjectUpdate;
-use pohmelfs::types::snapshots::SnapshotUpdate;
-use pohmelfs::types::space::SpaceUpdate;
-use pohmelfs::types::{
+use pohmelfs_base::namespace::Op;
+use pohmelfs_base::types::objects::ObjectUpdate;
+use pohmelfs_base::types::snapshots::SnapshotUpdate;
+use pohmelfs_base::types::space::SpaceUpdate;
+use pohmelfs_base::types::{
     BLOCK_LEN_MAX, BlockId, BlockRef, DelegationUpdate, ExtentSource, InodeId, Level, NodeId, NodeState,
     RecoveryStep, RewriteStep, RightsStep, Tier, Update,
 };
@@ -54,7 +54,7 @@ thread_local! {
 const MANY_FLIPS: u32 = 4;
 
 pub fn begin() {
-    pohmelfs::meta::state::observer::install(|op| RECORD.with_borrow_mut(|record| record.applied(op)));
+    pohmelfs_meta::state::observer::install(|op| RECORD.with_borrow_mut(|record| record.applied(op)));
 }
 
 pub fn all() -> BTreeSet<Effect> {

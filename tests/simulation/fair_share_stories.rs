@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use pohmelfs::client::{Client, ClientOptions, Consumer, File, OpenOptions, Reader, Spread};
-use pohmelfs::net::simulated::Line;
-use pohmelfs::runtime::disk::DiskSpeed;
-use pohmelfs::runtime::{self, Task};
-use pohmelfs::types::{Cred, FileKind, MakeNode, ROOT_INODE};
-use pohmelfs::wire::message::{KeepAlive, MetaRequest};
+use pohmelfs_base::types::{Cred, FileKind, MakeNode, ROOT_INODE};
+use pohmelfs_base::wire::message::{KeepAlive, MetaRequest};
+use pohmelfs_client::{Client, ClientOptions, Consumer, File, OpenOptions, Reader, Spread};
+use pohmelfs_transport::net::simulated::Line;
+use pohmelfs_transport::runtime::disk::DiskSpeed;
+use pohmelfs_transport::runtime::{self, Task};
 
 use super::cluster::{META, meta_addresses};
 use super::delegation_stories::name;

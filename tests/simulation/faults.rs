@@ -9,10 +9,10 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use pohmelfs::net::simulated::{HostId, LinkQuality};
-use pohmelfs::wire::members::MembersRequest;
-use pohmelfs::wire::message::MetaRequest;
-use pohmelfs::wire::status::states::RaftState;
+use pohmelfs_base::wire::members::MembersRequest;
+use pohmelfs_base::wire::message::MetaRequest;
+use pohmelfs_base::wire::status::states::RaftState;
+use pohmelfs_transport::net::simulated::{HostId, LinkQuality};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::io::Errno;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use pohmelfs::client::backup::Progress;
-use pohmelfs::client::{Client, OpenOptions, RestoreOptions, Watch, WatchItem};
-use pohmelfs::runtime;
-use pohmelfs::types::{Cred, FsError, KeyRole, RenameMode, SetAttr};
+use pohmelfs_base::types::{Cred, FsError, KeyRole, RenameMode, SetAttr};
+use pohmelfs_client::backup::Progress;
+use pohmelfs_client::{Client, OpenOptions, RestoreOptions, Watch, WatchItem};
 use pohmelfs_kit::judges::keys;
+use pohmelfs_transport::runtime;
 
 use super::cluster::META;
 use super::delegation_stories::name;

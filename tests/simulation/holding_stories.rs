@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use pohmelfs::client::{Client, ClientOptions, OpenOptions};
-use pohmelfs::runtime;
-use pohmelfs::types::space::{Account, Limit};
-use pohmelfs::types::{InodeId, ROOT_INODE};
+use pohmelfs_base::types::space::{Account, Limit};
+use pohmelfs_base::types::{InodeId, ROOT_INODE};
+use pohmelfs_client::{Client, ClientOptions, OpenOptions};
+use pohmelfs_transport::runtime;
 
 use super::cluster::{META, meta_addresses};
 use super::delegation_stories::{mkdir, name};

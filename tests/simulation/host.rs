@@ -10,10 +10,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pohmelfs::net::simulated::{HostId, Network};
-use pohmelfs::runtime::disk::{CrashKeeps, MemoryDisk};
-use pohmelfs::runtime::simulated::{run_for, set_wall_clock};
-use pohmelfs::types::Timestamp;
+use pohmelfs_base::types::Timestamp;
+use pohmelfs_transport::net::simulated::{HostId, Network};
+use pohmelfs_transport::runtime::disk::{CrashKeeps, MemoryDisk};
+use pohmelfs_transport::runtime::simulated::{run_for, set_wall_clock};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
@@ -200,9 +200,9 @@ fn readings(is_fast: bool, stopped: std::ops::Range<u32>, stop: fn(&mut Host, bo
     let program: Program = Box::new(move |_disk| {
         let told = told.clone();
         Box::pin(async move {
-            let began = pohmelfs::runtime::now();
+            let began = pohmelfs_transport::runtime::now();
             loop {
-                pohmelfs::runtime::sleep(TICK).await;
+                pohmelfs_transport::runtime::sleep(TICK).await;
                 told.lock().push(began.elapsed().as_millis());
             }
         })

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use pohmelfs::client::{Client, ClientError, ExtentLocation, OpenOptions};
-use pohmelfs::runtime;
-use pohmelfs::types::{Erasure, FilesOrder, InodeId, KeyRole, Policy, StorageClass};
-use pohmelfs::wire::recovery::{Order, Ordered};
+use pohmelfs_base::types::{Erasure, FilesOrder, InodeId, KeyRole, Policy, StorageClass};
+use pohmelfs_base::wire::recovery::{Order, Ordered};
+use pohmelfs_client::{Client, ClientError, ExtentLocation, OpenOptions};
 use pohmelfs_kit::content_of;
 use pohmelfs_kit::judges::keys;
+use pohmelfs_transport::runtime;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

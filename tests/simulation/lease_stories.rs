@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{maybe_done, try_join_all};
-use pohmelfs::client::{Client, ClientError};
-use pohmelfs::runtime;
-use pohmelfs::types::{
+use pohmelfs_base::types::{
     Cred, FsError, InodeId, NodeId, OpenSession, ROOT_INODE, RequestId, SessionId, SetAttr, Update,
     UpdateReply,
 };
-use pohmelfs::wire::members::MembersRequest;
-use pohmelfs::wire::message::{KeepAlive, MetaReply, MetaRequest, UpdateRequest};
+use pohmelfs_base::wire::members::MembersRequest;
+use pohmelfs_base::wire::message::{KeepAlive, MetaReply, MetaRequest, UpdateRequest};
+use pohmelfs_client::{Client, ClientError};
+use pohmelfs_transport::runtime;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pohmelfs::client::{Client, ClientOptions, OpenOptions};
-use pohmelfs::config::DataConfig;
-use pohmelfs::data::DataServer;
-use pohmelfs::net::simulated::Line;
-use pohmelfs::runtime;
-use pohmelfs::types::{ExtentSource, FilesOrder, KeyRole, Policy, ROOT_INODE};
-use pohmelfs::wire::message::{MetaReply, MetaRequest};
-use pohmelfs::wire::recovery::{Order, Ordered};
+use pohmelfs_base::types::{ExtentSource, FilesOrder, KeyRole, Policy, ROOT_INODE};
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_base::wire::recovery::{Order, Ordered};
+use pohmelfs_client::{Client, ClientOptions, OpenOptions};
+use pohmelfs_config::DataConfig;
+use pohmelfs_data::DataServer;
 use pohmelfs_kit::judges::keys;
+use pohmelfs_transport::net::simulated::Line;
+use pohmelfs_transport::runtime;
 
 use super::cluster::{DATA, META, meta_addresses};
 use super::delegation_stories::{mkdir, name};

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use pohmelfs::client::{ClientError, OpenOptions};
-use pohmelfs::runtime;
-use pohmelfs::types::{FsError, Lock, LockKind, LockOwner, LockRange, ROOT_INODE};
+use pohmelfs_base::types::{FsError, Lock, LockKind, LockOwner, LockRange, ROOT_INODE};
+use pohmelfs_client::{ClientError, OpenOptions};
 use pohmelfs_kit::judges::Clock;
+use pohmelfs_transport::runtime;
 use tokio::task::JoinHandle;
 
 use super::cluster::META;

@@ -17,14 +17,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pohmelfs::client::fencing::{FileLocks, LockSet};
-use pohmelfs::client::{Client, ClientError, File};
-use pohmelfs::net::simulated::HostId;
-use pohmelfs::runtime;
-use pohmelfs::types::{InodeId, KeyRole, Level, Lock, LockKind, LockOwner, LockRange};
-use pohmelfs::wire::message::{MetaReply, MetaRequest};
-use pohmelfs::wire::status::ClusterStatus;
+use pohmelfs_base::types::{InodeId, KeyRole, Level, Lock, LockKind, LockOwner, LockRange};
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_base::wire::status::ClusterStatus;
+use pohmelfs_client::fencing::{FileLocks, LockSet};
+use pohmelfs_client::{Client, ClientError, File};
 use pohmelfs_kit::judges::{Clock, keys};
+use pohmelfs_transport::net::simulated::HostId;
+use pohmelfs_transport::runtime;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -1,15 +1,15 @@
 //! Stories about whole machines: shared settings, a late return, maintenance, and a newcomer with a used id.
 
 use bytes::Bytes;
-use pohmelfs::client::Client;
-use pohmelfs::config::{DataConfig, MetaConfig};
-use pohmelfs::data::DataServer;
-use pohmelfs::types::machines::MachineRequest;
-use pohmelfs::types::{ClusterMap, Drain, Job, NodeId, NodeState};
-use pohmelfs::wire::delegations::{DelegationReply, DelegationRequest};
-use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::message::{MetaReply, MetaRequest};
-use pohmelfs::wire::recovery::{Order, Ordered};
+use pohmelfs_base::types::machines::MachineRequest;
+use pohmelfs_base::types::{ClusterMap, Drain, Job, NodeId, NodeState};
+use pohmelfs_base::wire::delegations::{DelegationReply, DelegationRequest};
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_base::wire::recovery::{Order, Ordered};
+use pohmelfs_client::Client;
+use pohmelfs_config::{DataConfig, MetaConfig};
+use pohmelfs_data::DataServer;
 
 use super::cluster::{META, meta_addresses, node_of, operator_at};
 use super::host::{Host, Program};

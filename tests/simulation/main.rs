@@ -81,7 +81,7 @@ use std::process::{Command, Output};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use pohmelfs::types::Tier;
+use pohmelfs_base::types::Tier;
 use pohmelfs_kit::judges::workload;
 use rand::RngExt;
 

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use pohmelfs::net::simulated::HostId;
-use pohmelfs::types::NodeId;
+use pohmelfs_base::types::NodeId;
+use pohmelfs_transport::net::simulated::HostId;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

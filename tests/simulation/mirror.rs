@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pohmelfs::client::{Change, ChangeKind, Client, ClientError, OpenOptions, Watch, WatchItem};
-use pohmelfs::runtime::{self, random_below};
-use pohmelfs::types::objects::{Expect, Put};
-use pohmelfs::types::{FileKind, InodeId, RenameMode, SetAttr, Timestamp};
+use pohmelfs_base::types::objects::{Expect, Put};
+use pohmelfs_base::types::{FileKind, InodeId, RenameMode, SetAttr, Timestamp};
+use pohmelfs_client::{Change, ChangeKind, Client, ClientError, OpenOptions, Watch, WatchItem};
+use pohmelfs_transport::runtime::{self, random_below};
 
 use super::cluster::meta_addresses;
 use super::delegation_stories::name;

@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use pohmelfs::net::simulated::HostId;
-use pohmelfs::types::{Drain, NodeId, NodeState};
-use pohmelfs::wire::recovery::Order;
+use pohmelfs_base::types::{Drain, NodeId, NodeState};
+use pohmelfs_base::wire::recovery::Order;
+use pohmelfs_transport::net::simulated::HostId;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -83,7 +83,7 @@ pub fn strike(cluster: &mut Cluster, event: Event) {
 pub async fn ended(lost: &[NodeId]) -> Result<Vec<NodeId>, String> {
     let client = workload::connect("judge", &meta_addresses()).await;
     for _ in 0..LOOKS_MAX {
-        pohmelfs::runtime::sleep(Duration::from_secs(1)).await;
+        pohmelfs_transport::runtime::sleep(Duration::from_secs(1)).await;
         let Ok(map) = client.refresh_map().await else { continue };
         let with =
             |state| map.data.values().filter(move |server| server.state == state).map(|server| server.node);

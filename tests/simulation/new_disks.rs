@@ -5,12 +5,12 @@
 use std::io::ErrorKind::NotFound;
 use std::time::Duration;
 
-use pohmelfs::client::Client;
-use pohmelfs::net::simulated::HostId;
-use pohmelfs::runtime::disk::{Disk, MemoryDisk};
-use pohmelfs::types::NodeId;
-use pohmelfs::wire::disks::DiskOrder;
-use pohmelfs::wire::message::DataRequest;
+use pohmelfs_base::types::NodeId;
+use pohmelfs_base::wire::disks::DiskOrder;
+use pohmelfs_base::wire::message::DataRequest;
+use pohmelfs_client::Client;
+use pohmelfs_transport::net::simulated::HostId;
+use pohmelfs_transport::runtime::disk::{Disk, MemoryDisk};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -58,7 +58,7 @@ pub fn wipe(disk: &MemoryDisk) {
 pub async fn renew(client: &Client, node: NodeId) {
     let order = DataRequest::Disk { path: "/data".into(), order: DiskOrder::Renew };
     while client.ask_data(node, &order, Duration::from_secs(5)).await.is_err() {
-        pohmelfs::runtime::sleep(Duration::from_millis(200)).await;
+        pohmelfs_transport::runtime::sleep(Duration::from_millis(200)).await;
         drop(client.refresh_map().await);
     }
 }

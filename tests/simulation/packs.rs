@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pohmelfs::client::{ClientError, ExtentLocation, OpenOptions};
-use pohmelfs::runtime;
-use pohmelfs::wire::background::BackgroundRequest;
-use pohmelfs::wire::message::{MetaReply, MetaRequest};
-use pohmelfs::wire::recovery::Ordered;
+use pohmelfs_base::wire::background::BackgroundRequest;
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_base::wire::recovery::Ordered;
+use pohmelfs_client::{ClientError, ExtentLocation, OpenOptions};
 use pohmelfs_kit::content_of;
+use pohmelfs_transport::runtime;
 
 use super::cluster::meta_addresses;
 use super::delegation_stories::name;

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pohmelfs::client::{Client, ClientError};
-use pohmelfs::net::simulated::HostId;
-use pohmelfs::runtime;
-use pohmelfs::types::{InodeId, NodeAddress, XattrMode};
+use pohmelfs_base::types::{InodeId, NodeAddress, XattrMode};
+use pohmelfs_client::{Client, ClientError};
+use pohmelfs_transport::net::simulated::HostId;
+use pohmelfs_transport::runtime;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use pohmelfs::client::backup::SnapshotReader;
-use pohmelfs::client::{Client, OpenOptions, Reader};
-use pohmelfs::net::simulated::Line;
-use pohmelfs::net::{Channel, ChannelOptions};
-use pohmelfs::runtime;
-use pohmelfs::types::{Cred, NodeAddress, codec};
-use pohmelfs::wire::message::{DataReply, DataRequest, kind};
-use pohmelfs::wire::status::{DataStatus, ServerStatus};
-use pohmelfs::wire::{Class, Hello, Role};
+use pohmelfs_base::types::{Cred, NodeAddress, codec};
+use pohmelfs_base::wire::message::{DataReply, DataRequest, kind};
+use pohmelfs_base::wire::status::{DataStatus, ServerStatus};
+use pohmelfs_base::wire::{Class, Hello, Role};
+use pohmelfs_client::backup::SnapshotReader;
+use pohmelfs_client::{Client, OpenOptions, Reader};
+use pohmelfs_transport::net::simulated::Line;
+use pohmelfs_transport::net::{Channel, ChannelOptions};
+use pohmelfs_transport::runtime;
 
 use super::cluster::{DATA, META};
 use super::stage::{SHORT, Stage};

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use pohmelfs::runtime;
-use pohmelfs::types::{Erasure, FilesOrder, Policy, ROOT_INODE, StorageClass};
-use pohmelfs::wire::recovery::Order;
+use pohmelfs_base::types::{Erasure, FilesOrder, Policy, ROOT_INODE, StorageClass};
+use pohmelfs_base::wire::recovery::Order;
+use pohmelfs_transport::runtime;
 
 use super::cluster::{meta_addresses, operator_at};
 use super::workload;

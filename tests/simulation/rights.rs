@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use pohmelfs::runtime;
-use pohmelfs::types::{KeyRole, KeyUsers};
+use pohmelfs_base::types::{KeyRole, KeyUsers};
 use pohmelfs_kit::judges::keys;
+use pohmelfs_transport::runtime;
 
 use super::cluster::meta_addresses;
 use super::workload;

@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pohmelfs::cli::{Failure, Operator, Outcome};
-use pohmelfs::net::simulated::HostId;
-use pohmelfs::types::{NodeAddress, NodeId};
-use pohmelfs::wire::members::Refusal;
-use pohmelfs::wire::status::states::RaftState;
+use pohmelfs_base::types::{NodeAddress, NodeId};
+use pohmelfs_base::wire::members::Refusal;
+use pohmelfs_base::wire::status::states::RaftState;
+use pohmelfs_transport::net::simulated::HostId;
 
 use super::cluster::{Look, META, address_of, operator_at};
 use super::host::Program;
@@ -281,7 +281,7 @@ impl Roll {
                 let mut operator = operator_at(&addresses);
                 let order = roll.0.lock().orders[number].order;
                 while !roll.answered(number, &order.give(&mut operator).await.map_err(|e| e.to_string())) {
-                    pohmelfs::runtime::sleep(TRY_AGAIN).await;
+                    pohmelfs_transport::runtime::sleep(TRY_AGAIN).await;
                 }
             })
         })
@@ -418,7 +418,7 @@ impl Book {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pohmelfs::wire::members::MembersOutcome;
+    use pohmelfs_base::wire::members::MembersOutcome;
 
     /// Three voters and three servers that may join, with a leader.
     fn roll() -> Roll {

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use pohmelfs::client::{Client, ClientError, File, Reader};
-use pohmelfs::net::simulated::Line;
-use pohmelfs::runtime;
-use pohmelfs::types::{Cred, FileKind, InodeId, MakeNode, ROOT_INODE, Rename, RenameMode, SetAttr};
+use pohmelfs_base::types::{Cred, FileKind, InodeId, MakeNode, ROOT_INODE, Rename, RenameMode, SetAttr};
+use pohmelfs_client::{Client, ClientError, File, Reader};
 use pohmelfs_kit::content_of;
+use pohmelfs_transport::net::simulated::Line;
+use pohmelfs_transport::runtime;
 
 use super::cluster::META;
 use super::delegation_stories::{mkdir, name};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use parking_lot::Mutex;
-use pohmelfs::types::{Name, ROOT_INODE};
+use pohmelfs_base::types::{Name, ROOT_INODE};
 use pohmelfs_kit::judges::invariants::{
     Watch, map_names_the_voters, removed_serve_nobody, true_health, whole_namespace, whole_replicas,
     whole_roll,
@@ -180,10 +180,10 @@ pub struct Verdict {
 /// Runs `plan` in this thread.
 pub fn run(plan: &Plan) -> Verdict {
     super::seeded::hold(plan.seed);
-    pohmelfs::runtime::simulated::simulate(plan.seed);
-    pohmelfs::runtime::simulated::set_tiny_caches(plan.has(TinyCaches));
+    pohmelfs_transport::runtime::simulated::simulate(plan.seed);
+    pohmelfs_transport::runtime::simulated::set_tiny_caches(plan.has(TinyCaches));
     plan.has(Keys).then(keys::begin);
-    pohmelfs::namespace::edits::lower_bounds(if plan.has(LongEdits) { 1 } else { usize::MAX });
+    pohmelfs_base::namespace::edits::lower_bounds(if plan.has(LongEdits) { 1 } else { usize::MAX });
     let has_moves = plan.disturbances.iter().flatten().any(|timed| matches!(timed.fault, Fault::Moves(_)));
     let has_rewrites = plan.has(Rewrites);
     let mut running = Running::new(Cluster::new(has_moves, plan.features.clone()));
@@ -613,7 +613,7 @@ impl Running {
                     let client = workload::connect("finder", &meta_addresses()).await;
                     connected.store(true, Ordering::Relaxed);
                     while !go_on.load(Ordering::Relaxed) {
-                        pohmelfs::runtime::sleep(LOOK_EVERY).await;
+                        pohmelfs_transport::runtime::sleep(LOOK_EVERY).await;
                     }
                     let name = Name::new(b"finder").unwrap();
                     let made = client.mkdir_at(ROOT_INODE, name, 0o755).await;

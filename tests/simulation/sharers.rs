@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use pohmelfs::client::{Client, ClientError, File};
-use pohmelfs::net::simulated::HostId;
-use pohmelfs::runtime;
-use pohmelfs::types::{FileKind, InodeId, KeyRole, MakeNode, RangeClaim, SessionId, SetAttr};
+use pohmelfs_base::types::{FileKind, InodeId, KeyRole, MakeNode, RangeClaim, SessionId, SetAttr};
+use pohmelfs_client::{Client, ClientError, File};
 use pohmelfs_kit::judges::keys;
+use pohmelfs_transport::net::simulated::HostId;
+use pohmelfs_transport::runtime;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::Mutex;
@@ -195,7 +195,8 @@ impl Sharers {
     async fn sessions_live(&self) -> bool {
         for (client, ..) in &self.writers {
             // An update finds out that its session has ended.
-            until_done(|| client.setattr_at(pohmelfs::types::ROOT_INODE, SetAttr::default(), false)).await;
+            until_done(|| client.setattr_at(pohmelfs_base::types::ROOT_INODE, SetAttr::default(), false))
+                .await;
         }
         self.writers.iter().all(|(client, first, _)| client.session_id() == *first)
     }

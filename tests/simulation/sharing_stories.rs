@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use pohmelfs::client::{Client, ClientOptions, File, OpenOptions};
-use pohmelfs::config::DataConfig;
-use pohmelfs::data::DataServer;
-use pohmelfs::runtime;
-use pohmelfs::types::{InodeId, ROOT_INODE};
+use pohmelfs_base::types::{InodeId, ROOT_INODE};
+use pohmelfs_client::{Client, ClientOptions, File, OpenOptions};
+use pohmelfs_config::DataConfig;
+use pohmelfs_data::DataServer;
+use pohmelfs_transport::runtime;
 
 use super::cluster::{META, meta_addresses};
 use super::delegation_stories::{mkdir, name};
@@ -313,7 +313,7 @@ fn numbered_removals_in_a_shared_directory_cost_few_queries_and_miss_no_rename()
                         .rename(
                             format!("/d/{text}"),
                             format!("/d/moved-{rank}"),
-                            pohmelfs::types::RenameMode::Replace,
+                            pohmelfs_base::types::RenameMode::Replace,
                         )
                         .await
                         .unwrap();

@@ -8,11 +8,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pohmelfs::client::{Client, ClientError, ClientOptions, File};
-use pohmelfs::net::simulated::HostId;
-use pohmelfs::runtime;
-use pohmelfs::types::{FileKind, InodeId, KeyRole, MakeNode, Rename, RenameMode};
+use pohmelfs_base::types::{FileKind, InodeId, KeyRole, MakeNode, Rename, RenameMode};
+use pohmelfs_client::{Client, ClientError, ClientOptions, File};
 use pohmelfs_kit::judges::keys;
+use pohmelfs_transport::net::simulated::HostId;
+use pohmelfs_transport::runtime;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

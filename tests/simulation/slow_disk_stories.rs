@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use pohmelfs::client::OpenOptions;
-use pohmelfs::runtime;
-use pohmelfs::runtime::disk::DiskSpeed;
-use pohmelfs::types::NodeId;
-use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::status::Health;
+use pohmelfs_base::types::NodeId;
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_base::wire::status::Health;
+use pohmelfs_client::OpenOptions;
+use pohmelfs_transport::runtime;
+use pohmelfs_transport::runtime::disk::DiskSpeed;
 use tokio::runtime::Handle;
 
 use super::cluster::{DATA, META};

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use pohmelfs::net::simulated::{HostId, Line};
-use pohmelfs::runtime::disk::DiskSpeed;
+use pohmelfs_transport::net::simulated::{HostId, Line};
+use pohmelfs_transport::runtime::disk::DiskSpeed;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

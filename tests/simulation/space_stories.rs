@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use pohmelfs::client::{Client, OpenOptions};
-use pohmelfs::runtime::{self, disk::Disk};
-use pohmelfs::types::{Erasure, FilesOrder, FsError, Job, Policy, ROOT_INODE, StorageClass};
-use pohmelfs::wire::recovery::Order;
+use pohmelfs_base::types::{Erasure, FilesOrder, FsError, Job, Policy, ROOT_INODE, StorageClass};
+use pohmelfs_base::wire::recovery::Order;
+use pohmelfs_client::{Client, OpenOptions};
+use pohmelfs_transport::runtime::{self, disk::Disk};
 
 use super::cluster::{META, meta_addresses, operator_at};
 use super::stage::{SHORT, Stage};

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use parking_lot::Mutex;
-use pohmelfs::client::{Client, ClientOptions};
-use pohmelfs::config::{MetaConfig, Peer};
-use pohmelfs::meta::MetaServer;
-use pohmelfs::net::Key;
-use pohmelfs::net::simulated::{LinkQuality, Network};
-use pohmelfs::types::KeyRole;
-use pohmelfs::wire::health::{Finding, HealthCode};
-use pohmelfs::wire::members::MembersRequest;
-use pohmelfs::wire::message::MetaRequest;
-use pohmelfs::wire::status::states::RaftState;
-use pohmelfs::wire::status::{ServerStatus, StatusSource};
+use pohmelfs_base::types::KeyRole;
+use pohmelfs_base::wire::health::{Finding, HealthCode};
+use pohmelfs_base::wire::members::MembersRequest;
+use pohmelfs_base::wire::message::MetaRequest;
+use pohmelfs_base::wire::status::states::RaftState;
+use pohmelfs_base::wire::status::{ServerStatus, StatusSource};
+use pohmelfs_client::{Client, ClientOptions};
+use pohmelfs_config::{MetaConfig, Peer};
 use pohmelfs_kit::judges::keys;
+use pohmelfs_meta::MetaServer;
+use pohmelfs_transport::net::Key;
+use pohmelfs_transport::net::simulated::{LinkQuality, Network};
 
 use super::cluster::{META, address_of, node_of};
 use super::host::{Host, Program, TICK};
@@ -100,7 +100,7 @@ impl Stage {
 
     fn start(seed: u64, timers: [u64; META], has_keys: bool, edit: fn(&mut MetaConfig)) -> Self {
         super::seeded::hold(seed);
-        pohmelfs::runtime::simulated::simulate(seed);
+        pohmelfs_transport::runtime::simulated::simulate(seed);
         has_keys.then(keys::begin);
         let network = Network::install();
         let servers = timers.map(|election_ms_max| {

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use pohmelfs::client::Client;
-use pohmelfs::net::simulated::LinkQuality;
-use pohmelfs::runtime;
-use pohmelfs::types::{InodeId, ROOT_INODE, SetAttr};
-use pohmelfs::wire::members::MembersRequest;
-use pohmelfs::wire::message::MetaRequest;
+use pohmelfs_base::types::{InodeId, ROOT_INODE, SetAttr};
+use pohmelfs_base::wire::members::MembersRequest;
+use pohmelfs_base::wire::message::MetaRequest;
+use pohmelfs_client::Client;
+use pohmelfs_transport::net::simulated::LinkQuality;
+use pohmelfs_transport::runtime;
 
 use super::cluster::{META, address_of, node_of};
 use super::delegation_stories::mkdir;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pohmelfs::net::simulated::HostId;
-use pohmelfs::wire::status::ServerStatus;
+use pohmelfs_base::wire::status::ServerStatus;
+use pohmelfs_transport::net::simulated::HostId;
 
 use super::cluster::{Cluster, Look};
 use super::effects;

@@ -1,11 +1,11 @@
 //! Stories about small synced writes, whose bytes travel in the raft log (decision 0088).
 
 use futures::future::join_all;
-use pohmelfs::client::backup::SnapshotReader;
-use pohmelfs::client::{Client, ExtentLocation, File, OpenOptions};
-use pohmelfs::types::{Cred, Level, Lock, LockKind, LockOwner, LockRange};
-use pohmelfs::wire::dump::{DumpReply, DumpRequest};
-use pohmelfs::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_base::types::{Cred, Level, Lock, LockKind, LockOwner, LockRange};
+use pohmelfs_base::wire::dump::{DumpReply, DumpRequest};
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_client::backup::SnapshotReader;
+use pohmelfs_client::{Client, ExtentLocation, File, OpenOptions};
 use pohmelfs_kit::content_of;
 use pohmelfs_kit::judges::invariants::true_health::{ask, channel};
 

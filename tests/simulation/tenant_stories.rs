@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use pohmelfs::client::Client;
-use pohmelfs::runtime;
-use pohmelfs::types::space::{Account, Limit, SpaceUpdate};
-use pohmelfs::types::*;
-use pohmelfs::wire::message::{KeepAlive, MetaReply, MetaRequest, UpdateRequest};
+use pohmelfs_base::types::space::{Account, Limit, SpaceUpdate};
+use pohmelfs_base::types::*;
+use pohmelfs_base::wire::message::{KeepAlive, MetaReply, MetaRequest, UpdateRequest};
+use pohmelfs_client::Client;
 use pohmelfs_kit::judges::keys;
+use pohmelfs_transport::runtime;
 
 use super::cluster::META;
 use super::delegation_stories::name;

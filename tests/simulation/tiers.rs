@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use pohmelfs::runtime;
-use pohmelfs::types::{ROOT_INODE, StorageClass, Tier, TierOrder, TierRule};
-use pohmelfs::wire::message::MetaRequest;
+use pohmelfs_base::types::{ROOT_INODE, StorageClass, Tier, TierOrder, TierRule};
+use pohmelfs_base::wire::message::MetaRequest;
+use pohmelfs_transport::runtime;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use pohmelfs::client::Client;
-use pohmelfs::runtime;
-use pohmelfs::types::{ROOT_INODE, SetAttr};
-use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::status::states::RaftState;
+use pohmelfs_base::types::{ROOT_INODE, SetAttr};
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_base::wire::status::states::RaftState;
+use pohmelfs_client::Client;
+use pohmelfs_transport::runtime;
 
 use super::cluster::META;
 use super::host::Host;

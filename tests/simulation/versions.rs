@@ -11,16 +11,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use pohmelfs::client::{Client, ClientError};
-use pohmelfs::runtime::{self, random_below};
-use pohmelfs::types::object_versions::{
+use pohmelfs_base::types::object_versions::{
     Delete, FindKey, FoundKey, LockChange, LockMode, ObjectKey, ObjectLock, ObjectVersion, Outcome,
     PutVersion, Refusal, Retention, Ruling, SeenPath, VersionId, VersionListing, VersionsUpdate,
 };
-use pohmelfs::types::objects::{Expect, Put};
-use pohmelfs::types::{Cred, FileKind, FsError, InodeId, KeyRole, MakeNode, ROOT_INODE, SessionId};
+use pohmelfs_base::types::objects::{Expect, Put};
+use pohmelfs_base::types::{Cred, FileKind, FsError, InodeId, KeyRole, MakeNode, ROOT_INODE, SessionId};
+use pohmelfs_client::{Client, ClientError};
 use pohmelfs_kit::content_of;
 use pohmelfs_kit::judges::keys;
+use pohmelfs_transport::runtime::{self, random_below};
 
 use super::cluster::{META, meta_addresses};
 use super::delegation_stories::name;

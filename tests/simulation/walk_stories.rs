@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use pohmelfs::client::{Client, ExtentLocation, OpenOptions, Reader};
-use pohmelfs::runtime;
-use pohmelfs::types::{
+use pohmelfs_base::types::{
     Attr, Cookie, FileKind, FilesOrder, InodeId, Name, Policy, ROOT_INODE, Rename, RenameMode, SetAttr,
 };
-use pohmelfs::wire::background::BackgroundRequest;
-use pohmelfs::wire::message::{MetaReply, MetaRequest};
-use pohmelfs::wire::recovery::{Order, Ordered};
+use pohmelfs_base::wire::background::BackgroundRequest;
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_base::wire::recovery::{Order, Ordered};
+use pohmelfs_client::{Client, ExtentLocation, OpenOptions, Reader};
+use pohmelfs_transport::runtime;
 
 use super::delegation_stories::{mkdir, name};
 use super::stage::{SHORT, Stage};

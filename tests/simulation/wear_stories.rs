@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pohmelfs::client::{File, OpenOptions};
-use pohmelfs::runtime;
-use pohmelfs::wire::status::StatusSource;
+use pohmelfs_base::wire::status::StatusSource;
+use pohmelfs_client::{File, OpenOptions};
 use pohmelfs_kit::content_of;
+use pohmelfs_transport::runtime;
 
 use super::direct_writes::write_directly;
 use super::stage::Stage;

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use pohmelfs::client::Client;
-use pohmelfs::net::simulated::Line;
-use pohmelfs::types::ROOT_INODE;
+use pohmelfs_base::types::ROOT_INODE;
+use pohmelfs_client::Client;
 use pohmelfs_kit::content_of;
+use pohmelfs_transport::net::simulated::Line;
 
 use super::cluster::{DATA, META};
 use super::large_files::{code_on_write, is_coded};

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use pohmelfs::types::Level;
+use pohmelfs_base::types::Level;
 use pohmelfs_kit::cluster::Turn;
 use pohmelfs_kit::node::program_path;
 

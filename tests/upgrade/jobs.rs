@@ -6,8 +6,8 @@
 use std::process::Command;
 use std::time::Duration;
 
-use pohmelfs::types::snapshots::Period;
-use pohmelfs::wire::status::RecoveryStatus;
+use pohmelfs_base::types::snapshots::Period;
+use pohmelfs_base::wire::status::RecoveryStatus;
 use pohmelfs_kit::{Cluster, Shape, until};
 
 use super::{says, upgrade};

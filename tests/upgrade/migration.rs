@@ -2,8 +2,8 @@
 //!
 //! Servers that pretend to know only level 7 found the cluster. `tests/stored` opens real old clusters.
 
-use pohmelfs::types::Level;
-use pohmelfs::wire::health::HealthCode;
+use pohmelfs_base::types::Level;
+use pohmelfs_base::wire::health::HealthCode;
 use pohmelfs_kit::{Cluster, Shape, content_of, until};
 
 use super::{TOO_OLD, says, upgrade};

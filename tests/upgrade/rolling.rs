@@ -2,7 +2,7 @@
 
 use pohmelfs_kit::{Load, Shape, until};
 
-use pohmelfs::wire::health::HealthCode;
+use pohmelfs_base::wire::health::HealthCode;
 
 use super::{OLDER, cluster_of, fails_as, is_led_by, restart_as, says, upgrade};
 

@@ -28,8 +28,8 @@ pub struct Difference {
 
 impl Difference {
     /// S3 gateways remove abandoned uploads, in a copy of a bucket as in the original.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn is_housekeeping(&self) -> bool {
         self.change == Change::Removed && self.path.iter().any(|name| name == UPLOADS)
     }

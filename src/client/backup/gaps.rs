@@ -157,7 +157,6 @@ pub(super) fn parse(list: &[u8]) -> io::Result<Vec<InodeId>> {
 }
 
 /// The files that an incomplete stream lacks.
-#[doc(hidden)]
 #[macros::boxed]
 pub async fn gaps_of_stream(input: Input<'_>) -> io::Result<Vec<InodeId>> {
     let (header, mut reader) = Reader::open(input).await?;
@@ -173,8 +172,8 @@ pub async fn gaps_of_stream(input: Input<'_>) -> io::Result<Vec<InodeId>> {
 
 impl Client {
     /// The files that an incomplete snapshot lacks.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn gaps_of(&self, copy: &Snapshot) -> Result<Vec<InodeId>, ClientError> {
         let tree = FrozenTree::open(self, copy).await?;
         let list = tree.child(tree.top(), &tree.origin().list_name()?).await?.ok_or(FsError::NotFound)?.attr;

@@ -15,7 +15,6 @@ use crate::{Client, ClientError};
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
 /// While it lives, no schedule removes the snapshot.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct InUse {
     client: Client,
@@ -26,14 +25,14 @@ pub struct InUse {
 impl Client {
     /// Begins to use the snapshot `number` of `dir`. A failure only leaves the snapshot unprotected: whoever
     /// reads it gets an error if it is removed.
-    #[doc(hidden)]
+    #[macros::internal]
     pub async fn use_snapshot(&self, dir: InodeId, number: u32) -> InUse {
         self.use_snapshot_as(runtime::random_u64(), dir, number).await
     }
 
     /// As [`Client::use_snapshot`]. A client that has inherited the session continues a use under its `id`.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn use_snapshot_as(&self, id: u64, dir: InodeId, number: u32) -> InUse {
         let owner = LockOwner { kind: LockKind::Posix, id };
         let range = LockRange { first: number.into(), last: number.into() };

@@ -30,7 +30,6 @@ const FILES_IN_FLIGHT: usize = 16;
 const PAGE_LEN: usize = 4096;
 
 /// The entries of a tree, by their inodes and quoted paths.
-#[doc(hidden)]
 pub struct Inventory(Sorter<(u64, String), InventoryEntry>);
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -66,7 +65,6 @@ impl Default for Inventory {
 /// Entries by their paths. Each further name of an inode has the first one.
 type ByPath = Sorted<String, (InventoryEntry, Option<String>)>;
 
-#[doc(hidden)]
 impl Inventory {
     pub(super) async fn add(&mut self, path: &[Name], entry: InventoryEntry) -> io::Result<()> {
         scratch::push(&mut self.0, (entry.inode, format!("{:?}", relative(path))), entry).await
@@ -130,7 +128,6 @@ impl<'de> Visitor<'de> for Inventory {
 }
 
 /// The differences between the inventories of a source and of its copy, in the order of their paths.
-#[doc(hidden)]
 pub struct Mismatches([ByPath; 2]);
 
 impl Mismatches {
@@ -202,7 +199,7 @@ impl ContentsDigest {
 impl Client {
     /// Reads all of a snapshot, except the files `gaps` and its own list of gaps.
     /// Calls `read` for each entry.
-    #[doc(hidden)]
+    #[macros::internal]
     pub async fn inventory(
         &self,
         snapshot: &Snapshot,
@@ -213,8 +210,8 @@ impl Client {
     }
 
     /// The inventory of a received night, with the attributes that a restore gives back.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn inventory_of_night(&self, night: &Snapshot) -> Result<Inventory, ClientError> {
         FrozenTree::open(self, night).await?.with_originals(night, |_| true).await?.inventory(|| {}).await
     }

@@ -25,7 +25,6 @@ mod index;
 mod inventory;
 mod local;
 mod marks;
-#[doc(hidden)]
 pub mod mirror;
 #[cfg(test)]
 mod model;
@@ -59,23 +58,18 @@ mod trees;
 mod view;
 mod walk;
 
-#[doc(hidden)]
 pub use self::bucket_policies::BUCKET_POLICY;
 pub use self::diff::{Change, Difference};
-#[doc(hidden)]
 pub use self::in_use::InUse;
 pub use self::offline::{Unpacker, gap, good_part, verify};
-#[doc(hidden)]
 pub use self::privacy::CLOSED_BY_ACL;
 pub use self::progress::{Progress, Totals};
-#[doc(hidden)]
 pub use self::reader::SnapshotReader;
 pub use self::receive::IfChanged;
 pub use self::send::{Output, Sending};
 pub use self::snapshot_path::SnapshotPart;
 pub use self::stream::{Header, Input, Origin, Position};
 pub use self::view::SnapshotView;
-#[doc(hidden)]
 pub use self::{
     gaps::gaps_of_stream,
     inventory::{Inventory, Mismatches},

@@ -29,7 +29,6 @@ pub async fn verify(input: Input<'_>, progress: &Progress) -> io::Result<Header>
 }
 
 /// Reads only the header of a file, and checks that the file ends like a stream.
-#[doc(hidden)]
 pub async fn glance(file: &mut (impl AsyncRead + AsyncSeek + Send + Unpin)) -> io::Result<Header> {
     let header = open_whole(file).await?.0;
     let end = Position::default().encode(None, &[])?;
@@ -46,7 +45,6 @@ pub async fn glance(file: &mut (impl AsyncRead + AsyncSeek + Send + Unpin)) -> i
 
 /// The index of a stream whose base is lost, in streams of any order. They may continue one snapshot that a
 /// target has already; beside a full stream, that snapshot must be older than all others.
-#[doc(hidden)]
 #[must_use]
 pub fn gap(streams: &[Header]) -> Option<usize> {
     let unreached = |given: Option<u128>| {
@@ -77,13 +75,11 @@ pub fn gap(streams: &[Header]) -> Option<usize> {
 }
 
 /// The place behind the last good step of a partial stream, and the number of bytes up to there.
-#[doc(hidden)]
 pub async fn good_part(input: Input<'_>) -> io::Result<(Position, u64)> {
     resumable_part(input).await.map(|(good, len)| (good.position, len))
 }
 
 /// The same for a stream that may have gaps.
-#[doc(hidden)]
 #[macros::boxed]
 pub async fn resumable_part(input: Input<'_>) -> io::Result<(Resumption, u64)> {
     let mut good = Resumption::default();
@@ -121,7 +117,6 @@ pub struct Unpacker {
 }
 
 /// Why a stream was unpacked only in part.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Damage {
     pub cause: io::Error,
@@ -181,8 +176,8 @@ impl Unpacker {
     }
 
     /// Unpacks the next stream as far as it can be read. After damage, only [`Unpacker::finish`] may follow.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn salvage(self, input: Input<'_>) -> io::Result<(Self, Option<Damage>)> {
         let (mut header, mut reader) = match open_whole(input).await {
             Err(cause) if self.newest.is_some() => {

@@ -53,22 +53,22 @@ impl Progress {
     }
 
     /// The files that a stream has left out, each with the reason.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn unreadable(&self) -> Vec<(PathBuf, String)> {
         self.unreadable.lock().clone()
     }
 
     /// How many files have got the ACL `public-read` of S3, and the first of them.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn public(&self) -> Option<(u64, PathBuf)> {
         self.public.lock().clone()
     }
 
     /// How many files a rollback has kept from becoming public, and the first of them.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn private(&self) -> Option<(u64, PathBuf)> {
         self.private.lock().clone()
     }

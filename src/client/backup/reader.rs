@@ -16,7 +16,6 @@ use crate::types::{BLOCK_LEN_MAX, Extent, InodeId};
 use crate::{ClientError, runtime};
 
 /// One reader of a file in a snapshot.
-#[doc(hidden)]
 pub struct SnapshotReader {
     view: SnapshotView,
     inode: InodeId,
@@ -46,7 +45,6 @@ impl std::fmt::Debug for SnapshotReader {
     }
 }
 
-#[doc(hidden)]
 impl SnapshotReader {
     #[must_use]
     pub fn new(view: SnapshotView, inode: InodeId) -> Self {

@@ -40,7 +40,6 @@ pub enum IfChanged {
 }
 
 /// What `pohmelfs backup` says about its stream.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct Nightly {
     /// See [`Client::undo_receive`].
@@ -88,8 +87,8 @@ impl Client {
     }
 
     /// As [`Client::receive_snapshot`], also for a night of `pohmelfs backup`.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn receive_as(
         &self,
         night: Option<Nightly>,
@@ -119,8 +118,8 @@ impl Client {
 
     /// The same for [`Client::send_readable`]. First ends a receive whose sender is silent, because that
     /// moves the position.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn resumption(&self, target: &Path) -> Result<Resumption, ClientError> {
         staging::vacate(self, target).boxed().await.at(target)?;
         staging::resumption(self, target).boxed().await
@@ -146,8 +145,8 @@ impl Client {
 
     /// Takes back the changes of an interrupted receive, and keeps its stream. The snapshot of the undone
     /// state gets the name `stem` and a number.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn undo_receive(&self, target: &Path, stem: &'static str) -> Result<(), ClientError> {
         if unfinished(&look(self, target).await?.1).is_none() {
             return Ok(());
@@ -159,8 +158,8 @@ impl Client {
     }
 
     /// True if a receive has begun to change `dir`, or a directory above it, and has not ended.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn is_being_received(&self, mut dir: InodeId) -> Result<bool, ClientError> {
         while self.list_snapshots(Which::Of(dir), Some(UNFINISHED)).await?.is_empty() {
             if dir == ROOT_INODE {

@@ -62,7 +62,6 @@ struct Tree {
 }
 
 /// Reads a full stream and those that follow it.
-#[doc(hidden)]
 pub async fn inventory_of_streams(
     streams: &mut [impl AsyncRead + AsyncSeek + Send + Unpin],
 ) -> io::Result<Inventory> {

@@ -75,8 +75,8 @@ impl Client {
     ///
     /// # Errors
     /// If the snapshots cannot be read.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn send_part(
         &self,
         part: &SnapshotPart,
@@ -89,8 +89,8 @@ impl Client {
     /// Like [`Client::send_snapshot`], but leaves out the files that cannot be read: see
     /// [`Progress::unreadable`]. The receiver's copy of `since` lacks the files `gaps`. With
     /// `all_attributes`, unchanged inodes get their attributes too.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn send_readable(
         &self,
         snapshot: &Snapshot,
@@ -231,8 +231,8 @@ impl Sending {
     }
 
     /// Like [`Sending::write`], but without the header: for a file that has the first part of the stream.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn append(self, output: Output<'_>, progress: &Progress) -> Result<(), ClientError> {
         let mut at = self.header.start;
         let tree = self.steps.plan.new.clone();

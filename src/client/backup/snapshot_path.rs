@@ -17,7 +17,6 @@ use crate::types::{FileKind, FsError, InodeId, Name};
 use crate::{Client, ClientError};
 
 /// A snapshot, or one directory or file of it. [`Client::snapshot_part`] finds it.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotPart {
     pub(super) snapshot: Snapshot,
@@ -96,8 +95,8 @@ impl Client {
     ///
     /// # Errors
     /// [`FsError::NotFound`] if there is no such snapshot, or if it lacks the path.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn snapshot_part(
         &self,
         path: impl AsRef<Path>,

@@ -57,8 +57,8 @@ impl Origin {
     }
 
     /// Such a copy has an id of its own, so that no stream takes it for the whole snapshot.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn incomplete(&self) -> Self {
         let name = if self.is_incomplete() { self.name.clone() } else { format!("{}-incomplete", self.name) };
         Self { id: Snapshot::incomplete_id(self.id), name, at: self.at }
@@ -66,7 +66,7 @@ impl Origin {
 
     /// The file at the top of such a copy that names what it lacks. The snapshot itself has no file of this
     /// name, because nobody knew its id before.
-    #[doc(hidden)]
+    #[macros::internal]
     pub fn list_name(&self) -> Result<Name, NameError> {
         Name::new(format!(".pohmelfs-missing-{:016x}", self.id >> 64))
     }
@@ -121,7 +121,6 @@ pub struct Position {
 }
 
 /// What a sender needs to plan the arrived part of a stream again. The digest proves that the gaps are right.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Resumption {
     pub(super) position: Position,

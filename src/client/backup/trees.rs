@@ -35,8 +35,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::diff_snapshots`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn diff_parts(
         &self,
         first: &SnapshotPart,
@@ -85,8 +85,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::clone_snapshot`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn clone_part(
         &self,
         from: &SnapshotPart,
@@ -167,8 +167,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::roll_back`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn roll_back_part(
         &self,
         to: &SnapshotPart,

@@ -27,7 +27,6 @@ const PIECES_IN_FLIGHT: usize = 32;
 const AGAIN_PAUSE: Duration = Duration::from_millis(200);
 
 /// A snapshot, with the rights of a client. Every call fails with ESTALE once the snapshot is removed.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct SnapshotView {
     pub(super) client: Client,
@@ -37,23 +36,23 @@ pub struct SnapshotView {
 
 impl Client {
     /// The snapshot with this number.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn view_of(&self, number: u32) -> SnapshotView {
         SnapshotView { client: self.clone(), number, source: AnswerSource::Servers }
     }
 
     /// As [`Client::view_of`], for a reader that repeats its questions. The client keeps the answers.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn cached_view_of(&self, number: u32) -> SnapshotView {
         SnapshotView { client: self.clone(), number, source: AnswerSource::Cache }
     }
 
     /// A client only for reading, for which `path` is this inode of the snapshot `number`. It answers for
     /// names and attributes as usual; [`Client::get_shown`] gives the contents.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn showing(&self, path: &Path, number: u32, inode: InodeId) -> Self {
         Self {
             top: Some(Arc::new(Top { path: path.to_owned(), inode, snapshot: Some(number) })),
@@ -62,7 +61,7 @@ impl Client {
     }
 
     /// As [`Client::get_inode`], also for a client that shows a snapshot.
-    #[doc(hidden)]
+    #[macros::internal]
     pub async fn get_shown(&self, inode: InodeId, writer: impl BlockWriter) -> Result<Attr, ClientError> {
         self.get_shown_into(inode, Box::new(writer)).await
     }
@@ -98,7 +97,6 @@ impl Client {
     }
 }
 
-#[doc(hidden)]
 impl SnapshotView {
     pub(super) async fn ask(&self, query: Query) -> Result<QueryReply, ClientError> {
         self.client.query_at_from(self.source, self.number, query).await

@@ -11,7 +11,6 @@ runtime::task_local! {
 }
 
 /// A user, and one of the user's files. The owner of the client chooses the numbers.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct Consumer {

@@ -13,7 +13,6 @@ use super::consumer::Consumer;
 use crate::runtime::{FairQueue, QueueTicket};
 
 /// A capacity in any unit, such as bytes.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct FairSemaphore(Arc<Mutex<State>>);
 
@@ -31,7 +30,6 @@ struct Waiter {
 }
 
 /// A part of the capacity, which is free again when this value is dropped.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct FairPermit {
     state: Arc<Mutex<State>>,

@@ -6,7 +6,6 @@ use futures::future::BoxFuture;
 use crate::types::BlockRef;
 
 /// Keeps whole sectors of blocks. Each call ends soon, whatever the disk does.
-#[doc(hidden)]
 pub trait LocalCache: Send + Sync {
     /// The verified bytes `from..end` of a block, if the cache has all of them.
     fn get(&self, block: BlockRef, from: u32, end: u32) -> BoxFuture<'_, Option<Bytes>>;

@@ -36,8 +36,8 @@ impl LastSpan {
 
 impl Client {
     /// Reports what `meter` counts. Never returns.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn report_consumers(&self, meter: &ConsumerMeter) {
         let connection = &self.core.connection;
         let mut last = LastSpan { end: runtime::now(), span_ms: 0, rows: Rows::new() };

@@ -12,8 +12,8 @@ impl Client {
     ///
     /// # Errors
     /// ENOENT if the cluster does not know the session; EACCES without an admin's key.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn evict(&self, session: SessionId, barred: Duration) -> Result<(), ClientError> {
         let barred_ms = u64::try_from(barred.as_millis()).unwrap_or(u64::MAX);
         let update = Update::Session(Box::new(SessionUpdate::Evict { session, barred_ms }));

@@ -19,22 +19,22 @@ const RECALL_PATIENCE: Duration = Duration::from_mins(2);
 
 impl Client {
     /// The ends of mirrors that the key may use.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn mirror_ends(&self) -> Result<Vec<MirrorEnd>, ClientError> {
         self.ask_mirrors(None).await
     }
 
     /// The end that a directory is.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn mirror_end(&self, dir: InodeId) -> Result<Option<MirrorEnd>, ClientError> {
         Ok(self.ask_mirrors(Some(dir)).await?.into_iter().find(|end| end.dir == dir))
     }
 
     /// True if the inode lies in an end that follows another source. Outside all seals, the answer is cached.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn is_in_mirror_target(&self, inode: InodeId) -> Result<bool, ClientError> {
         if !self.core.is_sealed(inode).await? {
             return Ok(false);
@@ -51,8 +51,8 @@ impl Client {
     }
 
     /// Returns the end after the step.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn mirror_step(&self, dir: InodeId, step: MirrorStep) -> Result<MirrorEnd, ClientError> {
         match self.update_snapshots(SnapshotUpdate::Mirror(dir, step)).await? {
             UpdateReply::Mirror(ruling) => (*ruling).map_err(ClientError::from),

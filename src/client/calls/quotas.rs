@@ -50,8 +50,8 @@ impl Client {
     }
 
     /// As [`Client::set_quota`], but waits for no mount: for an unused directory, or for a higher limit.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn set_quota_at_once(
         &self,
         account: Account,
@@ -93,8 +93,8 @@ impl Client {
     ///
     /// # Errors
     /// If the caller may not list the directory.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn other_quotas_at(&self, dir: InodeId) -> Result<Vec<Quota>, ClientError> {
         if self.key().is_some_and(|key| key.info().read_only) {
             return Ok(Vec::new());
@@ -130,15 +130,15 @@ impl Client {
     }
 
     /// True if this client knows that the cluster has no quota.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn has_no_quotas(&self) -> bool {
         self.core.has_no_quotas()
     }
 
     /// Call this before a rename or a link. If that brings files under another quota, the bytes that this
     /// client has accepted are stored first, so that the quota counts them when it decides.
-    #[doc(hidden)]
+    #[macros::internal]
     pub async fn store_before(&self, update: impl FnOnce() -> Update) {
         if !self.core.has_no_quotas()
             && self.core.claims.is_any_held()
@@ -154,8 +154,8 @@ impl Client {
     ///
     /// # Errors
     /// If no server answers.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn narrow_to_quotas(
         &self,
         inode: InodeId,

@@ -12,8 +12,8 @@ impl Client {
     ///
     /// # Errors
     /// When no leader answers; EACCES without an admin's key.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn order_sites(&self, order: SiteOrder) -> Result<Ordered, ClientError> {
         match self.ask_sites(SitesRequest::Order(order)).await? {
             MetaReply::Ordered(ordered) => Ok(ordered),
@@ -25,8 +25,8 @@ impl Client {
     ///
     /// # Errors
     /// When no leader answers.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn sites_view(&self) -> Result<Option<SitesView>, ClientError> {
         match self.ask_sites(SitesRequest::View).await? {
             MetaReply::Sites(SitesReply::View(view)) => Ok(view.map(|view| *view)),

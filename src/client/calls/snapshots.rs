@@ -29,8 +29,8 @@ impl Client {
     }
 
     /// As [`Client::create_snapshot`]. A snapshot that was `received` has the id and time of its source.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn create_snapshot_of(
         &self,
         dir: InodeId,
@@ -140,8 +140,8 @@ impl Client {
     }
 
     /// Some snapshots, the oldest first.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn list_snapshots(
         &self,
         which: Which,
@@ -152,8 +152,8 @@ impl Client {
 
     /// The snapshots that contain a directory, the oldest first. The list is current, but it may come from
     /// the cache, so the figures of their space may be old.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn snapshots_showing(
         &self,
         dir: InodeId,
@@ -182,8 +182,8 @@ impl Client {
     }
 
     /// True if any snapshot contains this directory.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn is_in_a_snapshot(&self, dir: InodeId) -> Result<bool, ClientError> {
         let mut next = Some(u32::MAX);
         while let Some(upto) = next {
@@ -228,8 +228,8 @@ impl Client {
     }
 
     /// Adds to the ENOSPC of a removal at or below `path` the newest snapshot that may be its cause.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn blame_snapshot(&self, path: &Path, error: ClientError) -> ClientError {
         let path = if let ClientError::At { path, .. } = &error { path } else { path };
         if error.fs() == Some(FsError::NoSpace)
@@ -294,8 +294,8 @@ impl Client {
     }
 
     /// Answers a query as of a snapshot. ESTALE if the snapshot is gone, or does not contain the inode.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn query_at(&self, number: u32, query: Query) -> Result<QueryReply, ClientError> {
         self.query_at_from(AnswerSource::Servers, number, query).await
     }
@@ -319,8 +319,8 @@ impl Client {
 
     /// What may differ between two snapshots of one directory, among the inodes that both have, and among the
     /// names of such directories and of removed ones. Entries may repeat. With `top`, only below it.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn touched_between(
         &self,
         one: u32,
@@ -347,8 +347,8 @@ impl Client {
     }
 
     /// For each inode up to 1,024 of its paths below the directory of a snapshot.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn paths_at(
         &self,
         number: u32,

@@ -85,8 +85,8 @@ pub struct Change {
 }
 
 impl Change {
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn of(reported: Reported, is_own: bool) -> Self {
         let Reported { kind, file: (inode, file_kind), at, from, replaced, lives_on, moved, cursor, .. } =
             reported;
@@ -156,8 +156,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::watch`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn watch_inode(&self, dir: InodeId, since: Option<Cursor>) -> Result<Watch, ClientError> {
         self.watch_with(Question { mark: FeedUpdate::Mark, ask: MetaRequest::Feed }, dir, since).await
     }
@@ -166,8 +166,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::watch`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn watch_for_all_users(
         &self,
         dir: InodeId,
@@ -180,8 +180,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::watch`]; without an admin's key.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn audit(&self, path: &Path, since: Option<Cursor>) -> Result<Watch, ClientError> {
         let question = Question { mark: FeedUpdate::Audit, ask: MetaRequest::Audit };
         self.watch_with(question, self.stat(path).await?.inode, since).await.at(path)
@@ -191,8 +191,8 @@ impl Client {
     ///
     /// # Errors
     /// Without an admin's key; if no server answers.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn report_audit_log(&self, progress: LogProgress) -> Result<(), ClientError> {
         self.core.update(&self.cred, Update::Feed(FeedUpdate::Logged(Box::new(progress)))).await.map(drop)
     }
@@ -227,8 +227,8 @@ impl Client {
     ///
     /// # Errors
     /// If the directory is gone, or no server answers.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn pin_dir(&self, dir: InodeId) -> Result<(), ClientError> {
         if dir == ROOT_INODE {
             return Ok(());
@@ -311,8 +311,8 @@ impl Watch {
     ///
     /// # Errors
     /// Those of [`Watch::next`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn next_audited(&mut self) -> Result<AuditPage, ClientError> {
         let Some(began) = Box::pin(self.begin_question()).await? else {
             return Ok(AuditPage::empty(self.fetched));
@@ -349,8 +349,8 @@ impl Watch {
     }
 
     /// After a gap: a moment before all the changes that are missing, if one is known.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub const fn complete_at(&self) -> Option<Instant> {
         self.complete_at
     }

@@ -100,8 +100,8 @@ impl File {
     /// Moves the file to the current session if the file's own session has ended. Call this after taking a
     /// file lock, because the current session holds that lock. ([`File::flush_and_report`] and
     /// [`File::locks_lost`] report the bytes and locks that were lost with the old session.)
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn renew(&self) {
         if self.session().is_gone() {
             let mut state = self.0.state.lock().await;
@@ -116,8 +116,8 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::flush`], if it is still unknown whether the writes are kept.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn recover_writes(&self) -> Result<(), ClientError> {
         let is_undecided = || self.0.shared && !self.overlay().is_empty() && self.session().is_gone();
         if !is_undecided() {

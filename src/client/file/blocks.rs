@@ -160,7 +160,7 @@ impl File {
 
 impl Client {
     /// From now on a fast stream may exceed `blocks_in_flight`, within the client's memory.
-    #[doc(hidden)]
+    #[macros::internal]
     pub fn let_blocks_in_flight_grow(&self) {
         self.core.transfers.let_depths_grow();
     }
@@ -175,8 +175,8 @@ impl Client {
     }
 
     /// As [`Client::policy`], with the tier.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn tiered_policy(&self, inode: InodeId) -> Result<StoragePolicyOf, ClientError> {
         self.core.transfers.ask_tiered_policy(inode, self.core.deadline()).await
     }
@@ -191,15 +191,15 @@ impl Client {
     }
 
     /// True if `server` can be reached, as [`Client::compose_block`] needs it.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn composes(&self, server: &DataNode) -> bool {
         self.core.transfers.reaches(server).await
     }
 
     /// Lets `server` write the block that `rewrite` describes. This needs a server's key.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn compose_block(
         &self,
         rewrite: &Rewrite,
@@ -210,8 +210,8 @@ impl Client {
     }
 
     /// Sees to it that the sites allow the swap of a new block. Keep the result until the swap is committed.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn permit_swap(&self, block: BlockRef) -> Result<crate::Permit, ClientError> {
         let session = block.id.session;
         let applied = crate::wire::Applied::No;
@@ -223,7 +223,7 @@ impl Client {
 
     /// Call this if a swap has got no answer. It may still commit, so with sites the session is given up: its
     /// waiver then lasts until the cluster refuses its blocks.
-    #[doc(hidden)]
+    #[macros::internal]
     pub fn doubt_swap(&self) {
         if let Some(session) = self.core.connection.live_session()
             && self.sites().is_some()
@@ -233,15 +233,15 @@ impl Client {
     }
 
     /// Copies `block` into a second failure domain, if it lacks one and one has returned.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn settle_swapped(&self, block: BlockRef) -> Result<(), ClientError> {
         self.core.transfers.settle_swapped(block).await
     }
 
     /// Writes the block that `rewrite` describes.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn copy_block(
         &self,
         rewrite: &Rewrite,

@@ -221,8 +221,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::make`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn make_shared(&self, make: MakeNode) -> Result<(Attr, Option<File>), ClientError> {
         let (attr, created, handle) = self.make_held(Update::Make(make)).await?;
         let is_new = created && attr.kind == FileKind::File;
@@ -253,8 +253,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::tmpfile_open_at`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn make_unnamed_shared(&self, make: MakeUnnamed) -> Result<(Attr, File), ClientError> {
         let (attr, _, handle) = self.make_held(Update::MakeUnnamed(make)).await?;
         let file = self.shared_file(handle, Some(&attr));

@@ -80,6 +80,7 @@ impl File {
     /// # Errors
     /// Those of [`File::flush`] and of the update.
     #[macros::boxed]
+    #[macros::internal]
     pub async fn change_as(&self, cred: &Cred, update: Update) -> Result<Attr, ClientError> {
         // The update is charged when it is sent. Like a write, it first waits for earlier charges.
         self.core().connection.bill_write(0).await;
@@ -155,8 +156,8 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::seek`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn seek_in(&self, offset: u64, what: SeekFor, unit_len: u64) -> Result<u64, ClientError> {
         match self.flush().await {
             Ok(()) => self.0.client.seek_in(self.inode(), offset, what, unit_len.max(1)).await,

@@ -55,8 +55,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::make`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn make_claimed(&self, make: MakeNode) -> Result<(Attr, Option<File>), ClientError> {
         let mut claim = self.core.claims.begin();
         let (attr, is_new, handle) =

@@ -15,8 +15,8 @@ use crate::{ClientError, OpenOptions};
 
 impl File {
     /// The path of this file for a message. Asks no server.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn shown_path(&self) -> String {
         let places = places(&self.core().records, self.inode());
         let below = Vec::from_iter(places.iter().rev().map(|(_, name)| format!("/{name}")));

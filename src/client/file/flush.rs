@@ -86,23 +86,23 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::flush`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn flush_promptly(&self) -> Result<(), ClientError> {
         self.flush_unlocked(true).await
     }
 
     /// Like [`File::flush`], in the background: an error is only logged, and the next flush tries again.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn flush_behind(&self) {
         self.log_failure(self.flush().await);
     }
 
     /// Like [`File::flush_behind`], for a file with old writes. It leaves out the dirty bytes of a stream
     /// whose earlier blocks are on their way: they would wait for those anyway, and will soon fill a block.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn flush_aged(&self) {
         let mut state = self.0.state.lock().await;
         let mut flush = Flush::begin(&mut state);

@@ -42,7 +42,7 @@ pub(super) struct BegunGet {
 
 impl Client {
     /// How often a caller that can start over tries to get a file that is replaced again and again.
-    #[doc(hidden)]
+    #[macros::internal]
     pub const GETS_MAX: usize = 4;
 
     /// Writes the contents of the file at `path`, following symlinks, to `writer`. Returns the attributes

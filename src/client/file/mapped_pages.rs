@@ -39,8 +39,8 @@ impl File {
     ///
     /// # Errors
     /// If the bytes must never be stored. Those of [`File::write_at`], if they are too many to keep.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn write_pages(
         &self,
         cred: &Cred,

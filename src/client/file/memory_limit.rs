@@ -139,7 +139,7 @@ impl File {
 
 impl Client {
     /// Publishes the blocks of idle `files` whenever a writer waits for their memory. Never returns.
-    #[doc(hidden)]
+    #[macros::internal]
     pub async fn free_memory(&self, files: impl Fn() -> Vec<File>) {
         loop {
             self.core.transfers.memory_wanted.notified().await;

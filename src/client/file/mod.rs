@@ -197,8 +197,8 @@ impl Client {
     ///
     /// # Errors
     /// When no session can be opened.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn share(&self, inode: InodeId) -> Result<File, ClientError> {
         let session = self.core.connection.session(self.core.deadline()).await?;
         Ok(self.shared_file(session.hold(inode), None))
@@ -244,7 +244,7 @@ impl Client {
 
 impl File {
     /// Says that nobody needs the bytes, so that dropping the file without a flush logs no warning.
-    #[doc(hidden)]
+    #[macros::internal]
     pub fn mark_as_scratch(&self) {
         *self.0.is_scratch.lock() = true;
     }
@@ -258,8 +258,8 @@ impl File {
     /// True if this open may have come too late to protect the inode. The cluster frees an orphan once no
     /// client has it open. The cluster may already have concluded that this client does not have the inode
     /// open. So if the inode is an orphan, it may be freed at any moment.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn is_late(&self) -> bool {
         self.0.late
     }
@@ -295,7 +295,7 @@ impl File {
 
     /// Records the version from `attr`, which the cluster returned. If the session ends before a later update
     /// is answered, the client uses this version to find out whether that update took effect.
-    #[doc(hidden)]
+    #[macros::internal]
     pub fn saw(&self, attr: &Attr) {
         OwnChanges::saw(&mut self.0.own_changes.lock(), attr.version);
         // If the state is locked, a write or flush is running, and that call learns the version by itself.
@@ -309,8 +309,8 @@ impl File {
     }
 
     /// The effects of unpublished writes on the attributes.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn overlay(&self) -> Overlay {
         *self.0.overlay.lock()
     }

@@ -16,7 +16,6 @@ const S_ISGID: u32 = 0o2000;
 const S_IXGRP: u32 = 0o010;
 
 /// Unpublished writes. The default value stands for none.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Overlay {
     end: u64,

@@ -47,8 +47,8 @@ impl File {
     }
 
     /// True if all changes from version `since` to version `now` are writes made through this file.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn has_changed_alone(&self, since: Version, now: Version) -> bool {
         // If this client has lost changes that it made in write-back mode, versions prove nothing. The
         // cluster never saw the lost changes, so it uses their version numbers again, possibly for changes of

@@ -30,8 +30,8 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::attr`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn attr_or_peek(&self) -> Result<Attr, ClientError> {
         self.recover_writes().await?;
         let overlay = self.overlay();
@@ -44,8 +44,8 @@ impl File {
     ///
     /// # Errors
     /// Those of a query; an I/O error if such a client cannot store its writes.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn sync_other_writers(&self) -> Result<(), ClientError> {
         let core = self.core();
         let query = Query::GetAttr { inode: self.inode() };
@@ -83,8 +83,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::getattr`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn getattr_or_peek(&self, inode: InodeId) -> Result<Attr, ClientError> {
         self.cached_or_peek(&Query::GetAttr { inode }).await
     }
@@ -93,8 +93,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::access`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn access_to_open(&self, inode: InodeId, access: Access) -> Result<Attr, ClientError> {
         let query = Query::Access { inode, access };
         self.core.connection.may_ask(&query)?;

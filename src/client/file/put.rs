@@ -81,7 +81,7 @@ impl Client {
     }
 
     /// Like [`Client::put_at`], for a name that was free a moment ago.
-    #[doc(hidden)]
+    #[macros::internal]
     pub async fn put_new(
         &self,
         reader: impl BlockReader,
@@ -93,7 +93,7 @@ impl Client {
     }
 
     /// Replaces the contents of an existing file.
-    #[doc(hidden)]
+    #[macros::internal]
     pub async fn put_over(&self, mut reader: impl BlockReader, file: &Replaced) -> Result<Attr, ClientError> {
         let head = FileContents::head_of(&mut reader).await?;
         self.store_over(head, Box::new(reader), file).await

@@ -27,8 +27,8 @@ const LOOK_PERIOD: Duration = Duration::from_millis(10);
 
 impl File {
     /// True if other clients may have had unpublished writes beside the latest claim of this file.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn has_other_writers(&self) -> bool {
         !self.0.claimed_ranges.lock().is_whole()
     }

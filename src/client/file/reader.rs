@@ -53,7 +53,7 @@ impl std::fmt::Debug for Reader {
 
 impl Reader {
     /// After this many bytes in order, a reader is a scan: the memory keeps only what was scanned before.
-    #[doc(hidden)]
+    #[macros::internal]
     pub const SCAN_AFTER: u64 = SCAN_AFTER;
 
     /// Makes a reader that has read nothing yet.

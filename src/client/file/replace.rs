@@ -9,7 +9,6 @@ use super::unpublished::PUBLISH_EXTENTS_MAX;
 use crate::{Client, ClientError};
 
 /// A regular file that the caller may write, and the attributes that it gets with its new contents.
-#[doc(hidden)]
 pub struct Replaced {
     pub dir: InodeId,
     pub old: Attr,

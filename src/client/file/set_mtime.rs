@@ -29,8 +29,8 @@ impl File {
     /// # Errors
     /// Those of [`File::flush`]. The bytes are kept for the next flush. That flush also sets `mtime`, unless
     /// the file is written again before it.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn flush_stamped(&self, cred: &Cred, mtime: Timestamp) -> Result<Option<Attr>, ClientError> {
         // The cluster checks no owner for a publish. Another client's chown first recalls the writes.
         let uid = self.core().connection.tokens.mapped(cred).uid;

@@ -13,7 +13,6 @@ use crate::{Client, ClientError};
 
 /// If the extents of a file cover fewer bytes than this, the file has too few extents to need steps. A caller
 /// may then skip [`Client::shorten`] and save its query.
-#[doc(hidden)]
 pub const SHORTEN_MIN: u64 = 4 << 20;
 
 impl Client {
@@ -22,8 +21,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of `truncate(2)`.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn shorten(&self, inode: InodeId, size: u64, by_handle: bool) -> Result<(), ClientError> {
         for size in self.steps_to(inode, size).await? {
             if self.is_longer(inode, size).await? {

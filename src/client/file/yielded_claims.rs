@@ -26,8 +26,8 @@ impl File {
     /// Runs beside another request of an fsync, so that [`File::sync_yielded_claims`] needs no round of its
     /// own. Without a claim on the whole file, it asks only if the caller expects that the file
     /// `keeps_version`. True if no other client has unstored writes from before this call.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn look_for_yielded_claims(&self, keeps_version: bool) -> bool {
         let (whole, version) = {
             let state = self.0.state.lock().await;
@@ -55,8 +55,8 @@ impl File {
     ///
     /// # Errors
     /// Those of a query; an I/O error if the writes are still not stored at the deadline.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn sync_yielded_claims(&self, version: Option<Version>) -> Result<(), ClientError> {
         let whole = {
             let state = self.0.state.lock().await;

@@ -40,7 +40,6 @@ pub struct Losses {
 }
 
 /// The session in which a file has lost bytes that no sync has reported.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Untold(SessionId);
 

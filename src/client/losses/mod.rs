@@ -22,7 +22,6 @@ const INODES_MAX: usize = 1 << 18;
 
 /// The number of the last loss that needs no report through one descriptor. See
 /// [`Client::sync_changes`](crate::Client::sync_changes).
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct SyncMark(AtomicU64);
 

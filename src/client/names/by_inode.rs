@@ -90,7 +90,7 @@ impl Client {
     }
 
     /// Like [`Client::lookup`], but a missing name is no error.
-    #[doc(hidden)]
+    #[macros::internal]
     pub async fn child(&self, parent: InodeId, name: &Name) -> Result<Option<Attr>, ClientError> {
         match self.lookup(parent, name).await {
             Err(error) if error.is_not_found() => Ok(None),
@@ -146,8 +146,8 @@ impl Client {
     ///
     /// # Errors
     /// If no server answers.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn report_reads(&self, reads: Vec<crate::types::Accessed>) -> Result<(), ClientError> {
         self.core.delegations.release(reads.iter().map(|read| read.inode));
         self.core.update(&self.cred, Update::Accessed(reads)).await.map(drop)
@@ -360,8 +360,8 @@ impl Client {
     }
 
     /// Like [`Client::readdir_page`] with attributes, but also tells which entries have extended attributes.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn seen_page(
         &self,
         inode: InodeId,
@@ -494,7 +494,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::getattr`].
-    #[doc(hidden)]
+    #[macros::internal]
     pub async fn here_at(
         &self,
         start: InodeId,
@@ -508,8 +508,8 @@ impl Client {
     }
 
     /// True if the client's leases on records hold now, and cover `inode` if one is given.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn has_lease(&self, inode: Option<InodeId>) -> bool {
         let records = &self.core.records;
         records.are_leased_for(Duration::ZERO)
@@ -521,7 +521,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::lookup`].
-    #[doc(hidden)]
+    #[macros::internal]
     pub async fn child_with_ttl(&self, parent: InodeId, name: Name) -> Result<(Attr, Duration), ClientError> {
         let query = Query::Steps { start: parent, names: vec![name.clone()] };
         let deadline = self.core.deadline();
@@ -547,7 +547,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::getattr`].
-    #[doc(hidden)]
+    #[macros::internal]
     pub async fn attr_with_ttl(&self, inode: InodeId) -> Result<(Attr, Duration), ClientError> {
         let deadline = self.core.deadline();
         match self.core.answer_kernel_by_records(&self.cred, &here(inode)).await {
@@ -559,8 +559,8 @@ impl Client {
     }
 
     /// As [`Client::child_with_ttl`], from cached records only. `None` if the cluster would have to be asked.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn cached_child_with_ttl(&self, parent: InodeId, name: &Name) -> Option<(Attr, Duration)> {
         let query = Query::Steps { start: parent, names: vec![name.clone()] };
         let (reply, ttl) = self.core.answer_kernel_locally(&self.cred, &query)?;
@@ -574,8 +574,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::readdir_page`].
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn page_with_attrs(
         &self,
         inode: InodeId,
@@ -597,8 +597,8 @@ impl Client {
     }
 
     /// True if a kernel may still cache attributes of this inode from an earlier answer.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn is_in_kernel(&self, inode: InodeId) -> bool {
         self.core.records.is_in_kernel(inode) || self.core.delegations.is_in_kernel(inode)
     }

@@ -385,7 +385,7 @@ impl Client {
 
     /// Lets this client grant the locks of a file by itself, once the cluster has granted it `streak` of them
     /// in quick succession. Other clients then depend on this one to answer recalls.
-    #[doc(hidden)]
+    #[macros::internal]
     pub fn claim_locks_after(&self, streak: u32) {
         self.core.lock_claims.turn_on(streak);
     }
@@ -397,8 +397,8 @@ impl Client {
     }
 
     /// This client's locks on a file, if `owner` has one of them.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn file_locks(&self, inode: InodeId, owner: LockOwner) -> Option<FileLocks> {
         self.core.connection.lockers()?.of_owner(inode, owner)
     }
@@ -408,8 +408,8 @@ impl Client {
     ///
     /// # Errors
     /// If no server answers.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn confirm_locks(&self) -> Result<(), ClientError> {
         if self.are_locks_confirmed() {
             return Ok(());
@@ -418,8 +418,8 @@ impl Client {
     }
 
     /// True if [`Client::confirm_locks`] would return at once.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn are_locks_confirmed(&self) -> bool {
         self.core.connection.live_session().is_some_and(|session| session.is_confirmed())
     }
@@ -444,8 +444,8 @@ impl Client {
     ///
     /// # Errors
     /// ENOLCK; if no server answers.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn retain_locks(&self, unlock: Unlock, keeper: u64) -> Result<(), ClientError> {
         let session = self.core.connection.session(self.core.deadline()).await?;
         let asked =

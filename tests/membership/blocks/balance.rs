@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use pohmelfs::client::Client;
-use pohmelfs::wire::status::states::WorkState;
+use pohmelfs_base::wire::status::states::WorkState;
+use pohmelfs_client::Client;
 use pohmelfs_kit::rounds;
 use pohmelfs_kit::small_disk::SmallDisk;
 
@@ -28,7 +28,7 @@ async fn fill_up(client: &Client) -> Files {
     for count in 0.. {
         let name = format!("/{count}");
         if let Err(error) = client.write(&name, content_of(&name, 1 << 20)).await {
-            assert_eq!(error.fs(), Some(pohmelfs::types::FsError::NoSpace));
+            assert_eq!(error.fs(), Some(pohmelfs_base::types::FsError::NoSpace));
             return Files(count, 1 << 20);
         }
     }

@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use pohmelfs::client::{Client, ExtentLocation, OpenOptions};
+use pohmelfs_client::{Client, ExtentLocation, OpenOptions};
 use pohmelfs_kit::node::program;
 
 use super::*;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use pohmelfs::types::Level;
-use pohmelfs::wire::status::states::WorkState;
+use pohmelfs_base::types::Level;
+use pohmelfs_base::wire::status::states::WorkState;
 use pohmelfs_kit::Cluster;
 use pohmelfs_kit::fragments::{BLOCK, append, layout, overwrite};
 use pohmelfs_kit::wait::until_within;

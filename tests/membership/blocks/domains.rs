@@ -1,7 +1,7 @@
 //! A code that does not survive the loss of a failure domain gets a warning, and a note in the status
 //! until there are enough domains.
 
-use pohmelfs::wire::status::Health;
+use pohmelfs_base::wire::status::Health;
 use pohmelfs_kit::{Cluster, Shape, until};
 
 use super::{Files, has_chosen_risk, join, run};

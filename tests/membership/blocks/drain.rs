@@ -4,7 +4,7 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use pohmelfs::wire::status::states::WorkState;
+use pohmelfs_base::wire::status::states::WorkState;
 use pohmelfs_kit::node::program;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! A data server is slow, read-only or cannot start: no replica stays missing, and no space stays taken.
 
-use pohmelfs::client::{ClientOptions, PutOptions};
+use pohmelfs_client::{ClientOptions, PutOptions};
 use pohmelfs_kit::small_disk::SmallDisk;
 use rustix::mount::{MountFlags, mount_remount};
 

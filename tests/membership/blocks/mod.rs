@@ -17,9 +17,9 @@ mod tiers;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pohmelfs::types::{Level, NodeState};
-use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::status::{ClusterStatus, Health, WorkStatus};
+use pohmelfs_base::types::{Level, NodeState};
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_base::wire::status::{ClusterStatus, Health, WorkStatus};
 use pohmelfs_kit::load::{read_all, write_file};
 use pohmelfs_kit::{Cluster, Load, Shape, content_of, until};
 use serde_json::Value;
@@ -82,7 +82,7 @@ impl Files {
         self
     }
 
-    async fn compare(self, client: &pohmelfs::client::Client) {
+    async fn compare(self, client: &pohmelfs_client::Client) {
         for name in (0..self.0).map(|number| format!("/{number}")) {
             assert!(read_all(client, &name).await.unwrap() == content_of(&name, self.1), "{name} differs");
         }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use futures::future::try_join_all;
-use pohmelfs::client::backup::{Position, Progress};
-use pohmelfs::client::{Client, ClientOptions, ExtentLocation, OpenOptions, Reader};
-use pohmelfs::types::BlockId;
+use pohmelfs_base::types::BlockId;
+use pohmelfs_client::backup::{Position, Progress};
+use pohmelfs_client::{Client, ClientOptions, ExtentLocation, OpenOptions, Reader};
 use pohmelfs_kit::keyed::{Keyed, key_for};
 use pohmelfs_kit::{Cluster, content_of, until};
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use pohmelfs::client::{Client, ExtentLocation, OpenOptions, PutOptions};
-use pohmelfs::types::{BlockRef, KeyRole, Level};
-use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::status::states::WorkState;
+use pohmelfs_base::types::{BlockRef, KeyRole, Level};
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_base::wire::status::states::WorkState;
+use pohmelfs_client::{Client, ExtentLocation, OpenOptions, PutOptions};
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use pohmelfs_kit::load::{read_all, write_file};
 use pohmelfs_kit::node::program_at;

@@ -1,7 +1,7 @@
 //! What servers list grows with the changes, not with the stored blocks.
 
 use futures::StreamExt;
-use pohmelfs::wire::metric::{DATA_LISTED, META_SCANNED};
+use pohmelfs_base::wire::metric::{DATA_LISTED, META_SCANNED};
 
 use super::*;
 

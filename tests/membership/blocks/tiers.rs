@@ -1,6 +1,6 @@
 //! Fast servers keep the files of the directories that ask for them, and no others.
 
-use pohmelfs::wire::health::HealthCode;
+use pohmelfs_base::wire::health::HealthCode;
 use pohmelfs_kit::small_disk::SmallDisk;
 use pohmelfs_kit::{Cluster, Shape, until};
 

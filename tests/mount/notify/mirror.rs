@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
-use pohmelfs::types::{KeyInfo, KeyRole, KeyUsers};
+use pohmelfs_base::types::{KeyInfo, KeyRole, KeyUsers};
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::node::program_path;

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use pohmelfs::Client;
-use pohmelfs::types::SetAttr;
+use pohmelfs_base::types::SetAttr;
 use pohmelfs_kit::Cluster;
 use pohmelfs_kit::node::program;
 use tempfile::TempDir;

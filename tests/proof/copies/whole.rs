@@ -6,9 +6,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use pohmelfs::Client;
-use pohmelfs::client::{BlockReader, BlockWriter, PutOptions};
-use pohmelfs::runtime::Buffer;
+use pohmelfs_client::{BlockReader, BlockWriter, PutOptions};
 use pohmelfs_kit::{Cluster, Shape};
+use pohmelfs_transport::runtime::Buffer;
 
 use super::Sides;
 

@@ -1,12 +1,12 @@
 //! A bound key can use what it is bound to, also after a failover. It can use nothing else, whatever inode
 //! numbers its requests name.
 
-use pohmelfs::types::*;
-use pohmelfs::wire::Role;
-use pohmelfs::wire::claims::ClaimsRequest;
-use pohmelfs::wire::message::{KeepAlive, MetaRequest};
-use pohmelfs::wire::rights::{Denial, RightsRequest};
 use pohmelfs::{Client, ClientError, OpenOptions};
+use pohmelfs_base::types::*;
+use pohmelfs_base::wire::Role;
+use pohmelfs_base::wire::claims::ClaimsRequest;
+use pohmelfs_base::wire::message::{KeepAlive, MetaRequest};
+use pohmelfs_base::wire::rights::{Denial, RightsRequest};
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use pohmelfs_kit::node::program_at;
 use pohmelfs_kit::until;

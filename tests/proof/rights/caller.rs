@@ -1,13 +1,13 @@
 //! Sends single requests to one server, with a key and tokens that the test chooses.
 
 use bytes::Bytes;
-use pohmelfs::net::{Channel, ChannelOptions, Reply};
-use pohmelfs::types::{Cred, Epoch, KeyInfo, Query, RequestId, SessionId, Token, Update, codec};
-use pohmelfs::wire::message::{DataRequest, MetaReply, MetaRequest, Reading, UpdateRequest, kind};
-use pohmelfs::wire::rights::{Denial, attach};
-use pohmelfs::wire::{Class, Hello, Role, RpcError};
+use pohmelfs_base::types::{Cred, Epoch, KeyInfo, Query, RequestId, SessionId, Token, Update, codec};
+use pohmelfs_base::wire::message::{DataRequest, MetaReply, MetaRequest, Reading, UpdateRequest, kind};
+use pohmelfs_base::wire::rights::{Denial, attach};
+use pohmelfs_base::wire::{Class, Hello, Role, RpcError};
 use pohmelfs_kit::keyed::Keyed;
 use pohmelfs_kit::{LONG, until};
+use pohmelfs_transport::net::{Channel, ChannelOptions, Reply};
 
 pub struct Caller(Channel);
 

@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pohmelfs::Client;
-use pohmelfs::namespace::subjects;
-use pohmelfs::types::*;
-use pohmelfs::wire::Role;
-use pohmelfs::wire::delegations::{DelegationReply, DelegationRequest};
-use pohmelfs::wire::message::*;
-use pohmelfs::wire::needs::uses_of;
-use pohmelfs::wire::rights::RightsRequest;
+use pohmelfs_base::namespace::subjects;
+use pohmelfs_base::types::*;
+use pohmelfs_base::wire::Role;
+use pohmelfs_base::wire::delegations::{DelegationReply, DelegationRequest};
+use pohmelfs_base::wire::message::*;
+use pohmelfs_base::wire::needs::uses_of;
+use pohmelfs_base::wire::rights::RightsRequest;
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

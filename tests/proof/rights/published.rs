@@ -1,11 +1,11 @@
 //! A writer's bytes get into no published block, even if they have its length and its checksum.
 
 use pohmelfs::Client;
-use pohmelfs::types::*;
-use pohmelfs::wire::message::{DataReply, DataRequest, MetaRequest, kind};
-use pohmelfs::wire::relay::{Keeper, Relay};
-use pohmelfs::wire::rights::{RightsRequest, attach};
-use pohmelfs::wire::{Role, RpcError};
+use pohmelfs_base::types::*;
+use pohmelfs_base::wire::message::{DataReply, DataRequest, MetaRequest, kind};
+use pohmelfs_base::wire::relay::{Keeper, Relay};
+use pohmelfs_base::wire::rights::{RightsRequest, attach};
+use pohmelfs_base::wire::{Role, RpcError};
 use pohmelfs_kit::keyed::{Keyed, key};
 use pohmelfs_kit::until;
 

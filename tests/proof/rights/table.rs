@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use pohmelfs::types::snapshots::SnapshotUpdate;
-use pohmelfs::types::space::SpaceUpdate;
-use pohmelfs::types::*;
-use pohmelfs::wire::members::MembersRequest;
-use pohmelfs::wire::message::{DataRequest, MetaRequest, PeerRequest, kind};
-use pohmelfs::wire::rights::Denial;
-use pohmelfs::wire::{PageTopic, Role};
+use pohmelfs_base::types::snapshots::SnapshotUpdate;
+use pohmelfs_base::types::space::SpaceUpdate;
+use pohmelfs_base::types::*;
+use pohmelfs_base::wire::members::MembersRequest;
+use pohmelfs_base::wire::message::{DataRequest, MetaRequest, PeerRequest, kind};
+use pohmelfs_base::wire::rights::Denial;
+use pohmelfs_base::wire::{PageTopic, Role};
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use serde::de::DeserializeOwned;
 

@@ -1,11 +1,11 @@
 //! Caches and write-back with a confined key (decisions 0060 and 0079).
 
-use pohmelfs::client::Reader;
-use pohmelfs::types::*;
-use pohmelfs::wire::Role;
-use pohmelfs::wire::message::{MetaReply, MetaRequest, UpdateRequest};
-use pohmelfs::wire::rights::{Denial, RightsRequest};
 use pohmelfs::{Client, OpenOptions};
+use pohmelfs_base::types::*;
+use pohmelfs_base::wire::Role;
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest, UpdateRequest};
+use pohmelfs_base::wire::rights::{Denial, RightsRequest};
+use pohmelfs_client::Reader;
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use pohmelfs_kit::until;
 

@@ -3,11 +3,11 @@
 
 use std::process::Stdio;
 
-use pohmelfs::types::*;
-use pohmelfs::wire::Role;
-use pohmelfs::wire::message::{DataRequest, MetaReply, MetaRequest};
-use pohmelfs::wire::rights::{Denial, RightsRequest};
 use pohmelfs::{Client, OpenOptions};
+use pohmelfs_base::types::*;
+use pohmelfs_base::wire::Role;
+use pohmelfs_base::wire::message::{DataRequest, MetaReply, MetaRequest};
+use pohmelfs_base::wire::rights::{Denial, RightsRequest};
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use pohmelfs_kit::node::program_at;
 use pohmelfs_kit::until;

@@ -4,8 +4,8 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use pohmelfs::types::{KeyInfo, KeyRole};
-use pohmelfs::wire::metric;
+use pohmelfs_base::types::{KeyInfo, KeyRole};
+use pohmelfs_base::wire::metric;
 use pohmelfs_kit::keyed::{Keyed, key};
 use pohmelfs_kit::{Cluster, http, until};
 use serde_json::{Value, json};
@@ -92,7 +92,7 @@ async fn metrics_show_the_state_of_the_cluster_and_cover_the_alerts_and_the_dash
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_tell_when_the_keys_in_use_expire() {
     let (keyed, _admin) = Keyed::start(1, 1).await;
-    let expires = pohmelfs::runtime::wall_clock().plus_millis(86_400_000);
+    let expires = pohmelfs_transport::runtime::wall_clock().plus_millis(86_400_000);
     let _client = keyed.client(&KeyInfo { name: "laptop".into(), expires, ..key(KeyRole::Client) }).await;
     let line = format!(r#"key_expiry_timestamp_seconds{{key="laptop",role="client"}} {}"#, expires.secs());
     scrape(&keyed.cluster.meta()[0].http, &[&line]).await;

@@ -8,7 +8,7 @@ mod top;
 
 use std::process::Command;
 
-use pohmelfs::client::{Client, ClientOptions, PutOptions};
+use pohmelfs_client::{Client, ClientOptions, PutOptions};
 use pohmelfs_kit::Cluster;
 
 /// The first of `programs` that is installed. If there is none, prints that the test is skipped.

@@ -4,9 +4,9 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-use pohmelfs::client::{Client, PutOptions};
-use pohmelfs::types::Cred;
-use pohmelfs::wire::status::{History, HistoryPoint, ServerStatus};
+use pohmelfs_base::types::Cred;
+use pohmelfs_base::wire::status::{History, HistoryPoint, ServerStatus};
+use pohmelfs_client::{Client, PutOptions};
 use pohmelfs_kit::{Cluster, Shape, http, until};
 use serde_json::json;
 

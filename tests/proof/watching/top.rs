@@ -4,7 +4,7 @@
 use std::io::Read;
 use std::process::Stdio;
 
-use pohmelfs::wire::status::Activity;
+use pohmelfs_base::wire::status::Activity;
 use pohmelfs_kit::{Cluster, until};
 
 use super::writer;

@@ -20,10 +20,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use pohmelfs::runtime::disk::CrashKeeps;
-use pohmelfs::wire::status::ServerRole;
-use pohmelfs::wire::status::states::RaftState;
+use pohmelfs_base::wire::status::ServerRole;
+use pohmelfs_base::wire::status::states::RaftState;
 use pohmelfs_kit::{Cluster, until};
+use pohmelfs_transport::runtime::disk::CrashKeeps;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::io::Errno;

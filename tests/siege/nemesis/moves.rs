@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use pohmelfs::wire::status::Health;
-use pohmelfs::wire::status::states::WorkState;
+use pohmelfs_base::wire::status::Health;
+use pohmelfs_base::wire::status::states::WorkState;
 
 use super::{Kind, MENDED_WITHIN, Nemesis};
 

@@ -1,9 +1,9 @@
 //! Stories about locks that Ann grants by herself. Bob knows no claims, like a client of release 0.5.
 
-use pohmelfs::client::{Client, File};
-use pohmelfs::types::{InodeId, KeyInfo, KeyRole, KeyUsers};
-use pohmelfs::wire::PageTopic;
-use pohmelfs::wire::message::MetaRequest;
+use pohmelfs_base::types::{InodeId, KeyInfo, KeyRole, KeyUsers};
+use pohmelfs_base::wire::PageTopic;
+use pohmelfs_base::wire::message::MetaRequest;
+use pohmelfs_client::{Client, File};
 use pohmelfs_kit::judges::keys;
 
 use super::super::delegation_stories::name;

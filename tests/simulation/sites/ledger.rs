@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use pohmelfs::client::{Client, ClientError, ClientOptions, OpenOptions};
-use pohmelfs::runtime;
-use pohmelfs::types::sites::Site;
-use pohmelfs::types::{BLOCK_LEN_MAX, KeyRole};
-use pohmelfs::wire::sites::SitesView;
+use pohmelfs_base::types::sites::Site;
+use pohmelfs_base::types::{BLOCK_LEN_MAX, KeyRole};
+use pohmelfs_base::wire::sites::SitesView;
+use pohmelfs_client::{Client, ClientError, ClientOptions, OpenOptions};
 use pohmelfs_kit::content_of;
 use pohmelfs_kit::judges::{keys, workload};
+use pohmelfs_transport::runtime;
 
 use super::machines::{NAMES, Shape};
 

@@ -9,11 +9,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pohmelfs::net::simulated::HostId;
-use pohmelfs::types::ROOT_INODE;
-use pohmelfs::types::sites::{Site, SiteOrder, SiteState};
+use pohmelfs_base::types::ROOT_INODE;
+use pohmelfs_base::types::sites::{Site, SiteOrder, SiteState};
 use pohmelfs_kit::judges::Clock;
 use pohmelfs_kit::judges::workload::Work;
+use pohmelfs_transport::net::simulated::HostId;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use pohmelfs::client::OpenOptions;
-use pohmelfs::net::simulated::Line;
-use pohmelfs::types::BLOCK_LEN_MAX;
-use pohmelfs::types::sites::Site::{self, First as A, Second as B};
-use pohmelfs::types::sites::SiteState::{CatchingUp, InStep, Only};
-use pohmelfs::wire::status::sites::SitesHealth;
+use pohmelfs_base::types::BLOCK_LEN_MAX;
+use pohmelfs_base::types::sites::Site::{self, First as A, Second as B};
+use pohmelfs_base::types::sites::SiteState::{CatchingUp, InStep, Only};
+use pohmelfs_base::wire::status::sites::SitesHealth;
+use pohmelfs_client::OpenOptions;
 use pohmelfs_kit::content_of;
+use pohmelfs_transport::net::simulated::Line;
 
 use super::ledger::Kind::{Block, Inline};
 use super::machines::{CLIENTS, Shape, TIE_BREAKER};

@@ -3,21 +3,21 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pohmelfs::client::{Client, OpenOptions};
-use pohmelfs::net::{Channel, ChannelOptions};
-use pohmelfs::types::sites::Site::{self, First as A, Second as B};
-use pohmelfs::types::sites::SiteState::{CatchingUp, InStep, Only};
-use pohmelfs::types::sites::{ServerPlace, SiteOrder};
-use pohmelfs::types::{
+use pohmelfs_base::types::sites::Site::{self, First as A, Second as B};
+use pohmelfs_base::types::sites::SiteState::{CatchingUp, InStep, Only};
+use pohmelfs_base::types::sites::{ServerPlace, SiteOrder};
+use pohmelfs_base::types::{
     BLOCK_LEN_MAX, Cred, Epoch, Erasure, FilesOrder, Job, Level, Name, NodeId, OpenSession, Policy, Query,
     ROOT_INODE, RequestId, SessionId, StorageClass, Unlink, Update, UpdateReply, codec,
 };
-use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::message::{MetaReply, MetaRequest, Reading, UpdateRequest, kind};
-use pohmelfs::wire::recovery::Order;
-use pohmelfs::wire::status::Health;
-use pohmelfs::wire::{Class, Hello, Role, RpcError};
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest, Reading, UpdateRequest, kind};
+use pohmelfs_base::wire::recovery::Order;
+use pohmelfs_base::wire::status::Health;
+use pohmelfs_base::wire::{Class, Hello, Role, RpcError};
+use pohmelfs_client::{Client, OpenOptions};
 use pohmelfs_kit::judges::workload;
+use pohmelfs_transport::net::{Channel, ChannelOptions};
 
 use super::ledger::Kind::{Block, Coded, Fast, Inline, Late, Packed};
 use super::machines::{CLIENTS, OUTSIDE, SPARE, Shape, TIE_BREAKER};

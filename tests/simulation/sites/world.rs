@@ -8,18 +8,18 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use futures::FutureExt;
-use pohmelfs::client::Client;
-use pohmelfs::net::simulated::{HostId, Line, Network};
-use pohmelfs::runtime;
-use pohmelfs::types::sites::{Site, SiteOrder, SiteState};
-use pohmelfs::types::{Erasure, FilesOrder, NodeState, Policy, StorageClass, TierOrder, TierRule};
-use pohmelfs::wire::message::{MetaReply, MetaRequest};
-use pohmelfs::wire::recovery::{Order, Ordered};
-use pohmelfs::wire::sites::{SitesRequest, SitesView};
-use pohmelfs::wire::status::states::RaftState;
-use pohmelfs::wire::status::{ClusterStatus, Health, MetaStatus};
+use pohmelfs_base::types::sites::{Site, SiteOrder, SiteState};
+use pohmelfs_base::types::{Erasure, FilesOrder, NodeState, Policy, StorageClass, TierOrder, TierRule};
+use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
+use pohmelfs_base::wire::recovery::{Order, Ordered};
+use pohmelfs_base::wire::sites::{SitesRequest, SitesView};
+use pohmelfs_base::wire::status::states::RaftState;
+use pohmelfs_base::wire::status::{ClusterStatus, Health, MetaStatus};
+use pohmelfs_client::Client;
 use pohmelfs_kit::judges::invariants::{Watch, whole_namespace};
 use pohmelfs_kit::judges::{keys, workload};
+use pohmelfs_transport::net::simulated::{HostId, Line, Network};
+use pohmelfs_transport::runtime;
 use tokio::task::JoinHandle;
 
 use super::ledger::{self, Kind, Ledger};

@@ -131,8 +131,8 @@ fn stays_sealed(error: ClientError) -> ClientError {
 impl Client {
     /// Makes a source a target, unless it is one. Returns what it has never sent, as long as no round has
     /// arrived, and the clients that would have prevented a switch.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn demote_mirror(&self, dir: InodeId) -> Result<(Option<Unsent>, Vec<String>), ClientError> {
         let mut end = self.mirror_end(dir).await?.ok_or(MirrorRefusal::Unknown)?;
         let mut doubtful = Vec::new();

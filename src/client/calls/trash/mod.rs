@@ -68,8 +68,8 @@ impl RestoredTrash {
     }
 
     /// The directories that were made again, each with a setting that only the removed one had.
-    #[doc(hidden)]
     #[must_use]
+    #[macros::internal]
     pub fn lost_settings(&self) -> &[(PathBuf, &'static str)] {
         &self.unprotected
     }
@@ -182,7 +182,7 @@ impl Client {
 
     /// As [`Client::trash`], in bounded memory: it sorts a long listing in temporary files. Calls `found` for
     /// each item as it arrives.
-    #[doc(hidden)]
+    #[macros::internal]
     pub async fn sorted_trash<F: Fn()>(
         &self,
         path: &Path,
@@ -219,8 +219,8 @@ impl Client {
     ///
     /// # Errors
     /// Those of these calls.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn unlink_by(&self, unlink: Unlink, mut remover: Remover) -> Result<(), ClientError> {
         if remover.cause != Cause::Scratch
             && let Some(database) = database_of(&unlink.name)
@@ -249,8 +249,8 @@ impl Client {
     }
 
     /// The last directory of a path that exists.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn living_dir<'p>(&self, path: &'p Path) -> Result<(&'p Path, InodeId), ClientError> {
         for dir in path.ancestors() {
             match Box::pin(self.stat(Path::new("/").join(dir))).await {

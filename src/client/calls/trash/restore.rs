@@ -107,8 +107,8 @@ impl Client {
 
     /// As [`Client::restore_trash`], but most files take no memory. So
     /// [`RestoredTrash::left_out_paths`] has the newest path, and may lack others.
-    #[doc(hidden)]
     #[macros::boxed]
+    #[macros::internal]
     pub async fn restore_from_large_trash(
         &self,
         path: &Path,

@@ -51,7 +51,6 @@ pub(crate) trait Claimant: Send + Sync {
 }
 
 /// Statistics of a client's claims.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClaimUse {

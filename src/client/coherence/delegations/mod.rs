@@ -56,7 +56,6 @@ use crate::types::{Claim, InodeId, Logged, Update};
 const RECALLS_MAX: u32 = 16;
 
 /// Statistics of a client's write-back mode.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WriteBackUse {

@@ -12,7 +12,6 @@ use crate::types::{InodeId, Name, ROOT_INODE};
 pub(crate) const DEPTH_MAX: usize = 64;
 
 /// The changes of the write-back mode that are not durable yet.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unstored {

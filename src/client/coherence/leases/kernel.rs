@@ -14,7 +14,6 @@ use super::{RecordCache, State};
 
 /// A kernel that keeps names and inodes. The client may hold locks during a call, so no method may wait or
 /// call the client.
-#[doc(hidden)]
 pub trait Kernel: Debug + Send + Sync {
     /// Other clients may change `inode` as soon as the answers about it have had their time to live. `None`
     /// stands for all inodes.

@@ -22,7 +22,6 @@ const TTL_MAX: Duration = Duration::from_millis(100);
 /// A kernel may keep an answer this much longer than its time to live. The reason: the kernel starts that
 /// time only when the calling thread receives the answer, and measures it in ticks of up to 10 ms.
 /// The mount itself deals with threads that wake later than this allows (`mount::fs::kernel`).
-#[doc(hidden)]
 pub const SLACK: Duration = Duration::from_millis(15);
 /// The longest time for which a kernel may really keep an answer.
 pub(crate) const CACHED_MAX: Duration = TTL_MAX.saturating_add(SLACK);

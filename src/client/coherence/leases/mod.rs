@@ -137,7 +137,6 @@ struct State {
 }
 
 /// Statistics of a client's cached records.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordUse {
     /// Approximate memory that the cached records take, in bytes.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use pohmelfs::net::simulated::HostId;
-use pohmelfs::runtime::disk::{Disk, MemoryDisk};
-use pohmelfs::types::NodeId;
-use pohmelfs::types::sites::Site;
+use pohmelfs_base::types::NodeId;
+use pohmelfs_base::types::sites::Site;
+use pohmelfs_transport::net::simulated::HostId;
+use pohmelfs_transport::runtime::disk::{Disk, MemoryDisk};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

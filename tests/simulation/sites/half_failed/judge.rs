@@ -7,12 +7,12 @@
 //! It allows the time to notice a fault and then `PAUSE_MAX`, which together stay within the manual's 30 s.
 
 use futures::future::{join, join_all};
-use pohmelfs::net::simulated::HostId;
-use pohmelfs::types::sites::Site;
-use pohmelfs::wire::PageTopic;
-use pohmelfs::wire::health::HealthCode;
-use pohmelfs::wire::status::sites::SitesHealth;
-use pohmelfs::wire::status::{ClusterStatus, Health};
+use pohmelfs_base::types::sites::Site;
+use pohmelfs_base::wire::PageTopic;
+use pohmelfs_base::wire::health::HealthCode;
+use pohmelfs_base::wire::status::sites::SitesHealth;
+use pohmelfs_base::wire::status::{ClusterStatus, Health};
+use pohmelfs_transport::net::simulated::HostId;
 
 use super::faults::{Fault, Loss};
 use crate::cluster::node_of;

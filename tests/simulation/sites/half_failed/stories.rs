@@ -1,9 +1,9 @@
 //! Fixed cases for the judge of half-failed clusters.
 
-use pohmelfs::types::NodeId;
-use pohmelfs::types::sites::Site::{First as A, Second as B};
-use pohmelfs::types::sites::SiteState::Only;
-use pohmelfs::wire::status::sites::SitesHealth;
+use pohmelfs_base::types::NodeId;
+use pohmelfs_base::types::sites::Site::{First as A, Second as B};
+use pohmelfs_base::types::sites::SiteState::Only;
+use pohmelfs_base::wire::status::sites::SitesHealth;
 
 use super::faults::DiskFault::{Failed, Full, Hung, NearlyFull};
 use super::faults::Fault::{self, *};
