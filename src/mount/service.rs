@@ -241,7 +241,7 @@ impl Service {
         let may_share = !options.separate && rustix::process::geteuid().is_root();
         // Keep other mounts from starting until they can find this one.
         let _turn = if may_share { StartTurn::wait().await } else { None };
-        let others = Others::find(client, options, notify, cached).await;
+        let others = Others::find(client, notify, cached).await;
         if is_dead {
             // As late as possible, because programs could write into the bare directory.
             crash_recovery::detach(dir).await?;

@@ -191,12 +191,7 @@ pub(super) const SNAPSHOT: &str = "snapshot";
 impl Others {
     /// Asks all mounts for their cluster. A mount whose program has ended is ignored, because it shows no
     /// files.
-    pub(super) async fn find(
-        client: &Client,
-        options: &MountOptions,
-        notify: &[PathBuf],
-        cached: Option<&PageCacheDirs>,
-    ) -> Self {
+    pub(super) async fn find(client: &Client, notify: &[PathBuf], cached: Option<&PageCacheDirs>) -> Self {
         let cluster = client.map().cluster;
         let key = key_serial(client);
         let mut filesystems: BTreeMap<String, Vec<MountEntry>> = BTreeMap::new();

@@ -312,7 +312,7 @@ impl Service {
             return Err(StartError::NotDirectory(options.subdir));
         }
         let Behind::Own(server) = &self.behind else {
-            let others = Others::find(client, &options, &[], cached).await;
+            let others = Others::find(client, &[], cached).await;
             detach(dir).await?;
             let (joined, warnings) = others.join(dir, &options).await;
             return joined.map(drop).ok_or_else(|| MountError::Protocol(warnings.join("; ")).into());
