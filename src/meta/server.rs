@@ -136,7 +136,7 @@ impl MetaServer {
         let directory = config.directory.clone();
         let levels = config.program.levels;
         let claim = move || Identity::claim(claimed, &directory, node, levels);
-        let identity = runtime::blocking("claim-directory", claim).await?;
+        let mut identity = runtime::blocking("claim-directory", claim).await?;
         let mut hello = hello_of(&config);
         // Name the cluster in the hello from the beginning, so that a peer of another cluster neither takes
         // our log nor sends us its own.

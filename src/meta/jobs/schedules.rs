@@ -11,7 +11,7 @@ use super::runner::{NextStep, Worker};
 use super::status_board::{ANOTHER_ATTEMPT, JobLine};
 use crate::calendar;
 use crate::coherence::Coherence;
-use crate::namespace::{self, Op, Touched, snapshots};
+use crate::namespace::{Op, Touched, snapshots};
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, SnapshotStep};

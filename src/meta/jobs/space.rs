@@ -19,7 +19,7 @@ use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::InodeId;
 use crate::types::pending::PendingStep;
-use crate::types::space::{SpaceStep, TrashTotals};
+use crate::types::space::SpaceStep;
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 

@@ -505,9 +505,9 @@ fn a_transfer_that_is_incomplete_is_refused_and_the_next_one_builds_on_it() {
 }
 
 #[test]
-fn checkpoints_begin_with_their_level_and_prefetched_commands_read_nothing() {
+fn every_level_has_checkpoints_and_prefetched_commands_read_nothing() {
     use crate::namespace::Op;
-    use crate::types::{ClusterId, Cred, Layout, RequestId, SessionId, Timestamp, Update};
+    use crate::types::{ClusterId, Cred, Layout, Level, RequestId, SessionId, Timestamp, Update};
 
     without_threads(|| {
         let (disk, place) = in_memory();

@@ -5,9 +5,9 @@ use super::*;
 use crate::runtime::disk::{CrashKeeps, MemoryDisk};
 use crate::state::batch::Batch;
 use crate::state::engine::{Engine, Partition, ROOT};
-use crate::state::page::PageWriter;
+use crate::state::page::{PageRecord, PageWriter};
 use crate::state::record::{StateStamp, seal};
-use crate::state::sorted_run::PAGES;
+use crate::state::sorted_run::{Caching, PAGES};
 use crate::state::store::{DatabaseError, RecordVisitor, Store};
 
 /// A store in memory that remembers all writes.
@@ -107,11 +107,14 @@ fn scanned(engine: &Engine, from: &[u8], to: &[u8]) -> Result<Vec<(Bytes, Bytes)
 fn tally_of(engine: &Engine, partitions: &[Partition]) -> Tally {
     let mut tally = Tally::default();
     for partition in partitions {
-        let mut add = |key: &[u8], value: &[u8]| {
-            tally.add(key, value);
+        let mut add = |(key, value): PageRecord<'_>| {
+            if let Some(value) = value {
+                tally.add(key, value);
+            }
             ControlFlow::Continue(())
         };
-        engine.read_partition(partition, &mut add).unwrap();
+        let read = merge::merge(&engine.runs, &partition.runs, &Key::default(), Caching::Pass, &mut add);
+        assert!(read.unwrap().is_continue());
     }
     tally
 }
