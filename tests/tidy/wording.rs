@@ -1,7 +1,7 @@
 //! No decision depends on the wording of a message.
 //!
-//! The rule knows a message by the name of its variable, or by a space among its words. Only `compat` modules
-//! read such texts, because released programs send nothing better.
+//! The rule knows a message by the name of its variable, or by a space among its words. Only the files of
+//! [`PARSERS`] may read such texts.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +10,8 @@ use super::source::{Source, sources};
 /// The files that read texts which others have written, and whose these are.
 const PARSERS: &[(&str, &str)] = &[
     ("src/base/types/class.rs", "a user's storage class"),
+    ("src/base/types/compat.rs", "the stored labels of sessions"),
+    ("src/base/wire/compat.rs", "the errors that the protocol tells only by a text"),
     ("src/cli/backup/nightly/openssh.rs", "the output of `ssh -G`"),
     ("src/cli/backup/nightly/ssh.rs", "a command line for ssh"),
     ("src/cli/local_paths.rs", "a user's command line"),
@@ -71,8 +73,7 @@ fn compares_wording(subject: &str, comparison: &str, pattern: &str, constants: &
 }
 
 fn breaches(source: &Source, constants: &Constants<'_>) -> Vec<String> {
-    let is_compat = source.path.contains("/compat/") || source.path.ends_with("/compat.rs");
-    if source.test || is_compat || source.path.contains("fuzz") {
+    if source.test || source.path.contains("fuzz") {
         return Vec::new();
     }
     let of_folder = constants.iter().filter(|(folder, _)| *folder == source.folder());
@@ -81,7 +82,7 @@ fn breaches(source: &Source, constants: &Constants<'_>) -> Vec<String> {
     for (number, (code, text)) in source.code.lines().zip(source.text.lines()).enumerate() {
         let mut comparisons = COMPARISONS.iter().flat_map(|comparison| code.match_indices(*comparison));
         if comparisons.any(|(at, how)| compares_wording(&text[..at], how, &text[at + how.len()..], &names)) {
-            found.push(source.breach(number, "decide by a type, or read the text in a `compat` module"));
+            found.push(source.breach(number, "decide by a type, not by a text"));
         }
     }
     found
@@ -101,7 +102,6 @@ fn the_rule_knows_a_decision_by_wording() {
         "const GONE: &str =\n \"is gone\";\nfn f() { state == disk::GONE }",
     ] {
         assert!(breaks("src/client/x.rs", bad), "{bad}");
-        assert!(!breaks("src/client/compat/x.rs", bad), "{bad}");
     }
     for good in [r#"name.starts_with("x-amz-")"#, "reason == Reason::Dead", r#"// why.contains("a b")"#] {
         assert!(!breaks("src/client/x.rs", good), "{good}");
