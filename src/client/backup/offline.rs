@@ -119,6 +119,7 @@ pub struct Unpacker {
 /// Why a stream was unpacked only in part.
 #[derive(Debug)]
 pub struct Damage {
+    /// The error at which the unpacking stopped.
     pub cause: io::Error,
     /// The files that may lack bytes, each with the name that it has got instead.
     pub partial: Vec<(PathBuf, PathBuf)>,

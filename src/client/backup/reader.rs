@@ -46,6 +46,7 @@ impl std::fmt::Debug for SnapshotReader {
 }
 
 impl SnapshotReader {
+    /// A reader of the file `inode` in `view`.
     #[must_use]
     pub fn new(view: SnapshotView, inode: InodeId) -> Self {
         Self { view, inode, ahead: ReadAhead::new(Keep::Never), known: Mutex::default() }

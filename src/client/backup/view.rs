@@ -113,11 +113,13 @@ impl SnapshotView {
         }
     }
 
+    /// The attributes of `inode`, as the snapshot has them.
     #[macros::boxed]
     pub async fn seen(&self, inode: InodeId) -> Result<NamedInode, ClientError> {
         self.one(Query::Here { start: inode, names: Vec::new() }).await
     }
 
+    /// The inode with this name in `dir`, if there is one.
     #[macros::boxed]
     pub async fn child(&self, dir: InodeId, name: &Name) -> Result<Option<NamedInode>, ClientError> {
         match self.one(Query::Steps { start: dir, names: vec![name.clone()] }).await {
@@ -143,6 +145,7 @@ impl SnapshotView {
         Ok(trail)
     }
 
+    /// The directory that holds `inode`.
     #[macros::boxed]
     pub async fn parent(&self, inode: InodeId) -> Result<InodeId, ClientError> {
         let reply = self.ask(Query::Parent { inode }).await?;
@@ -182,18 +185,21 @@ impl SnapshotView {
         }
     }
 
+    /// The target of a symlink.
     #[macros::boxed]
     pub async fn read_link(&self, inode: InodeId) -> Result<Bytes, ClientError> {
         let reply = self.ask(Query::ReadLink { inode }).await?;
         if let QueryReply::Target(target) = reply { Ok(target) } else { Err(unexpected(&reply)) }
     }
 
+    /// The value of an extended attribute.
     #[macros::boxed]
     pub async fn xattr(&self, inode: InodeId, name: Bytes) -> Result<Bytes, ClientError> {
         let reply = self.ask(Query::GetXattr { inode, name }).await?;
         if let QueryReply::Xattr(value) = reply { Ok(value) } else { Err(unexpected(&reply)) }
     }
 
+    /// The names of the extended attributes of `inode`.
     #[macros::boxed]
     pub async fn xattr_names(&self, inode: InodeId) -> Result<Vec<Bytes>, ClientError> {
         let reply = self.ask(Query::ListXattr { inode }).await?;

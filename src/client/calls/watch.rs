@@ -85,6 +85,7 @@ pub struct Change {
 }
 
 impl Change {
+    /// The change that a server has reported. `is_own` says that this client has made it.
     #[must_use]
     #[macros::internal]
     pub fn of(reported: Reported, is_own: bool) -> Self {

@@ -10,9 +10,13 @@ use crate::{Client, ClientError};
 
 /// A regular file that the caller may write, and the attributes that it gets with its new contents.
 pub struct Replaced {
+    /// The directory in which the file was found.
     pub dir: InodeId,
+    /// Its present attributes.
     pub old: Attr,
+    /// Its new mode, if that changes.
     pub mode: Option<u32>,
+    /// Its new modification time, if the caller sets one.
     pub mtime: Option<Timestamp>,
 }
 

@@ -33,9 +33,12 @@ use crate::{Client, ClientError};
 pub enum MirrorRequest {
     /// Makes the directory, if it is missing, and makes it a target.
     SetUp {
+        /// The id of the mirror.
         id: u128,
+        /// Where the source is, for people.
         source: String,
     },
+    /// Shows the caller's end to the other end.
     Meet(MirrorEnd),
     /// Stops all earlier rounds, and asks how much of the round with this number has arrived.
     Prepare(MirrorEnd, u32),

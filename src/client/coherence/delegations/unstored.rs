@@ -15,6 +15,7 @@ pub(crate) const DEPTH_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unstored {
+    /// How many there are.
     pub changes: u64,
     /// Their bytes, with the file contents that they carry.
     pub len: u64,
