@@ -146,7 +146,7 @@ impl Peers {
     pub async fn program(&self, of: NodeId, deadline: Duration) -> Result<Program, RpcError> {
         let channel = self.channel(of)?;
         call(&channel, &PeerRequest::Introduce, deadline).await?;
-        Ok(channel.peer_program().unwrap_or_default())
+        program_of(&channel)
     }
 
     /// The program that each other server runs; `None` if this server has never been connected to it.
@@ -189,7 +189,7 @@ impl Peers {
         };
         let channel = Channel::new(address.clone(), hello, Class::Metadata, options);
         let introduction = decode(&call(&channel, &PeerRequest::Introduce, deadline).await?)?;
-        Ok((introduction, channel.peer_program().unwrap_or_default()))
+        Ok((introduction, program_of(&channel)?))
     }
 
     /// The status of another metadata server in JSON, as its own status page shows it.
@@ -264,6 +264,13 @@ fn encode<T: serde::Serialize>(request: &T) -> Result<Vec<u8>, RpcError> {
 /// Decodes the reply of a peer.
 fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, RpcError> {
     codec::decode(bytes).map_err(|e| RpcError::Internal { reason: e.to_string() })
+}
+
+/// The program that the peer has named in its hello. Call this after an answer on `channel`.
+fn program_of(channel: &Channel) -> Result<Program, RpcError> {
+    channel
+        .peer_program()
+        .ok_or_else(|| RpcError::Internal { reason: "an answer came without a hello".into() })
 }
 
 #[cfg(test)]

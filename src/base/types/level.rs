@@ -3,19 +3,10 @@
 //! A program knows a range of levels ([`LevelRange::OURS`]). The level that a cluster works at is a record of
 //! the namespace, so it changes at the same log index on every voter. Holds: a command above the cluster's
 //! level is not proposed (`meta/updates/proposer`); and if a new level changes what an older command does,
-//! `apply` checks the cluster's level first.
+//! `apply` checks the cluster's level first. A level below [`Level::SERVED`] has a name only because its logs
+//! are replayed, and its files are read.
 //!
-//! ```text
-//! level 1  everything older than levels
-//! level 2  raising the level; the label of a cluster; restoring from a dump; packed snapshots; log segments
-//!          with room ahead
-//! level 3  whiteouts; a write clears file capabilities; the client's kernel may vouch for a caller's rights;
-//!          groups move and are split; orders and policies of operators; leases, claims, delegations
-//!          and access times; signed tokens
-//! level 4  safeguards against the loss of acknowledged changes
-//! level 5  and later ones: what `docs/internals/data-on-disk.md` lists for them
-//! ```
-//!
+//! `docs/internals/data-on-disk.md` lists what each level brings.
 //! Not here: versions of the protocol, which `wire/hello` agrees on for each connection.
 
 use std::fmt;
@@ -46,27 +37,15 @@ impl Level {
     pub const POLICIES: Self = Self(3);
     /// From this level on, blocks move between data servers.
     pub const RECOVERY: Self = Self(3);
-    /// From this level on, reads on mounts set access times.
-    pub const ACCESS_TIMES: Self = Self(3);
     /// From this level on, the state has the records that guard against the loss of acknowledged changes.
     pub const SAFEGUARDS: Self = Self(4);
     /// From this level on, the cluster watches over receives and rollbacks, and snapshots share more of the
     /// blocks that a rewrite makes.
     pub const REBUILDS: Self = Self(5);
-    /// From this level on, data servers keep journals of short blocks.
-    pub const JOURNALS: Self = Self(5);
-    /// From this level on, the pages of a large block are pages of its file.
-    pub const ALIGNED_BLOCKS: Self = Self(8);
-    /// The raft log and the identity file of a metadata server may have mirrors.
-    pub const META_MIRRORS: Self = Self(7);
     /// From this level on, a key that is bound to a directory gets leases and delegations.
     pub const TENANTS: Self = Self(5);
     /// From this level on, a key that is bound to users gets them too.
     pub const USER_TENANTS: Self = Self(6);
-    /// A data server whose program knows this level takes blocks in chunks, whatever the cluster's level is.
-    pub const CHUNKS: Self = Self(5);
-    /// From this level on, a policy may ask writers to code their blocks.
-    pub const CODED_WRITES: Self = Self(5);
     /// From this level on, an object keeps the rights of the file that it replaces or copies, and a directory
     /// that loses its last key keeps its settings.
     pub const OBJECTS_KEEP: Self = Self(5);
@@ -99,8 +78,6 @@ impl Level {
     pub const VERSION_SAFEGUARDS: Self = Self(8);
     /// From this level on, small files may be packed, and the state has the rewriter's pending work.
     pub const PACKS: Self = Self(6);
-    /// Data servers that know this level compose blocks for the rewriter, whatever the cluster's level is.
-    pub const COMPOSING: Self = Self(6);
     /// From this level on, a silent session lapses: its client may take its locks, replies and open files
     /// into its next session. Operators may evict clients.
     pub const LAPSES: Self = Self(6);
@@ -111,8 +88,6 @@ impl Level {
     pub const AUDIT: Self = Self(7);
     /// From this level on, audits learn how orders end, and their logs report their progress.
     pub const AUDIT_OUTCOMES: Self = Self(8);
-    /// Programs that know this level answer the probes of `pohmelfs bench`, at any level of their cluster.
-    pub const PROBES: Self = Self(7);
     /// From this level on, mounts report their fences.
     pub const FENCES: Self = Self(7);
     /// From this level on, a session may claim the locks of a file.
@@ -126,12 +101,6 @@ impl Level {
     pub const MANY_CLIENTS: Self = Self(6);
     /// From this level on, the rate of background work follows the disks, unless an operator limits it.
     pub const AUTO_RATE: Self = Self(6);
-    /// A leader whose program knows this level evicts leases when its table is full.
-    pub const LEASE_EVICTION: Self = Self(6);
-    /// A leader whose program knows this level leases the list of snapshots.
-    pub const SNAPSHOT_LEASES: Self = Self(8);
-    /// A leader whose program knows this level leases the permissions of directories.
-    pub const PERMISSION_LEASES: Self = Self(6);
     /// From this level on, the state has the shared settings, maintenance, and reserved ids.
     pub const MACHINES: Self = Self(6);
     /// From this level on, a restore keeps the two sites of its dump if they fit the new voters.
@@ -142,14 +111,6 @@ impl Level {
     pub const OLD_EXTENTS: Self = Self(8);
     /// From this level on, keys and access keys may have limits. A client that knows it keeps to them itself.
     pub const KEY_LIMITS: Self = Self(8);
-    /// From this level on, a clone may travel with the batch of a holder.
-    pub const DELEGATED_CLONES: Self = Self(8);
-    /// A program that knows this level takes reports on consumers, at any level of the cluster.
-    pub const CONSUMERS: Self = Self(8);
-    /// From this level on, segments of the raft log may reuse the files of purged ones.
-    pub const LOG_REUSE: Self = Self(8);
-    /// From this level on, a directory may be an end of a mirror.
-    pub const MIRRORS: Self = Self(8);
     /// The oldest level at which a cluster serves clients. Below it, a cluster only migrates.
     pub const SERVED: Self = Self(8);
     /// The newest level that this program knows.
@@ -180,8 +141,6 @@ pub struct LevelRange {
 impl LevelRange {
     /// The levels that this program knows.
     pub const OURS: Self = Self { first: Level::FIRST, last: Level::NEWEST };
-    /// The levels of a program that does not state any.
-    pub const BEFORE: Self = Self { first: Level::FIRST, last: Level::FIRST };
 
     /// True if `level` is in the range.
     #[must_use]
@@ -197,13 +156,6 @@ impl LevelRange {
             "it is of format level {level}, and this program knows level {self}: start the program that ran here before, or a later one; \
              nothing was changed"
         )
-    }
-}
-
-/// The default is the range that is assumed for a program that does not state its levels.
-impl Default for LevelRange {
-    fn default() -> Self {
-        Self::BEFORE
     }
 }
 
@@ -226,6 +178,7 @@ mod tests {
         let range = LevelRange { first: Level(2), last: Level(3) };
         assert_eq!([1, 2, 3, 4].map(|level| range.has(Level(level))), [false, true, true, false]);
         assert!(LevelRange::OURS.has(Level::FIRST) && LevelRange::OURS.has(Level::NEWEST));
-        assert_eq!((range.to_string(), LevelRange::BEFORE.to_string()), ("2 to 3".into(), "1".into()));
+        assert_eq!(range.to_string(), "2 to 3");
+        assert_eq!(LevelRange { last: Level(2), ..range }.to_string(), "2");
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::types::{BlockId, ClusterId, Level, NodeAddress, NodeId, RetryClass, codec};
 
-use super::{VersionRange, compat};
+use super::VersionRange;
 
 /// Whether a request that failed may have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -285,28 +285,11 @@ impl RpcError {
         self.code() == BAD_KEY
     }
 
-    /// True if the server's program is older than the request.
-    #[must_use]
-    pub fn is_unknown_request(&self) -> bool {
-        matches!(self, Self::Refused { reason } if compat::is_unknown_request(reason))
-    }
-
-    /// The refusal of a server that cannot send its state to a peer, because its level has no checkpoints.
-    #[must_use]
-    pub fn without_checkpoints() -> Self {
-        Self::Refused { reason: compat::NO_CHECKPOINTS.into() }
-    }
-
-    /// True for the refusal that [`Self::without_checkpoints`] makes.
-    #[must_use]
-    pub fn is_without_checkpoints(&self) -> bool {
-        matches!(self, Self::Refused { reason } if compat::is_without_checkpoints(reason))
-    }
-
-    /// True if the server is not ready because its cluster is being restored.
+    /// True if the server is not ready because its cluster is being restored. Only the reason tells,
+    /// because this error has no code of its own on the wire.
     #[must_use]
     pub fn is_restoring(&self) -> bool {
-        matches!(self, Self::NotReady { reason } if compat::is_restoring(reason))
+        matches!(self, Self::NotReady { reason } if reason.starts_with("the cluster is being restored from a dump"))
     }
 
     /// True if the server has turned the request down as it is. Nothing was changed.

@@ -5,7 +5,6 @@
 
 pub mod background;
 pub mod claims;
-mod compat;
 pub mod compose;
 mod data;
 pub mod delegations;

@@ -12,7 +12,7 @@ use crate::types::LevelRange;
 pub const PROGRAM_VERSION_LEN_MAX: usize = 64;
 
 /// A program.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
     /// The program's version, for people.
     pub version: String,

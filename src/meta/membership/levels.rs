@@ -152,17 +152,8 @@ impl Membership {
     /// Checks that the cluster's level allows commands of level `needed`. If the level in this server's state
     /// is too low, the server catches up before it decides.
     pub(crate) async fn allow(&self, needed: Level, deadline: Instant) -> Result<(), RpcError> {
-        if needed > Level::SERVED && needed > self.reader.level()? {
+        if needed > self.reader.level()? {
             self.linearizer.linearize(deadline).await?;
-        }
-        self.allowed(needed)
-    }
-
-    /// Like `allow`, but without catching up: uses the level that this server has applied. On the leader,
-    /// that is exact.
-    pub(crate) fn allowed(&self, needed: Level) -> Result<(), RpcError> {
-        if needed <= Level::SERVED {
-            return Ok(());
         }
         let active = self.reader.level()?;
         if needed <= active {

@@ -349,7 +349,8 @@ mod tests {
             fit(Stranger { is_empty: false, cluster: ours, ..new.clone() }),
             Err(Refusal::NotEmpty { .. })
         );
-        let older = fit(Stranger { program: Program::default(), ..new }).unwrap_err();
+        let levels = crate::types::LevelRange { first: Level::FIRST, last: Level::FIRST };
+        let older = fit(Stranger { program: Program { levels, ..Program::this() }, ..new }).unwrap_err();
         std::assert_matches!(older, Refusal::WrongProgram { active: Level(2), .. });
     }
 

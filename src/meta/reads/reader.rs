@@ -20,7 +20,7 @@ use crate::wire::delegations::DelegationReply;
 use crate::wire::message::{MetaReply, UpdateRequest};
 
 /// The reason that a server gives when it refuses a request during a restore.
-/// The words before the colon are part of the protocol (`wire/compat`).
+/// The words before the colon are part of the protocol ([`RpcError::is_restoring`]).
 pub(crate) const RESTORING: &str = "the cluster is being restored from a dump: wait until `pohmelfs restore` has ended; if it was interrupted, run it again with the same file";
 
 /// One read of the state takes at most this many cached spans.
