@@ -1,4 +1,4 @@
-//! Rules of the feed that need hours, older clients, or very many events.
+//! Rules of the feed that need hours, clients that report no closes, or very many events.
 
 use pohmelfs_base::namespace::feed::{Backlog, Visibility, unclosed};
 use pohmelfs_base::namespace::{MemoryView, Op, Txn, apply};

@@ -113,7 +113,7 @@ pub async fn run(seed: u64, machine: usize, work: Work, history: History, until:
         }
         let locker = Locker::open(client, history.clone(), work.clock.clone()).await;
         let number = 2 * machine as u64 + u64::from(writes_back);
-        // One locker claims no locks, like a client of release 0.5.
+        // One locker claims no locks, so that claims also meet plain locks.
         if number != (seed >> 2) % 4 {
             locker.client.claim_locks_after(1);
         }

@@ -1,5 +1,5 @@
-//! Frozen bytes: samples of everything that is stored or sent, compared with the bytes of release 0.1
-//! that knew them.
+//! Frozen bytes: samples of everything that is stored or sent, compared with the bytes of the first
+//! release that knew them.
 //!
 //! Each module that defines a byte layout has a test that calls [`check`] with its samples; samples of public
 //! types are in `golden/`. The frozen bytes are in `tests/golden/bytes/*.txt`: a name, and below it the bytes

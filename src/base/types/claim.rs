@@ -155,7 +155,7 @@ pub fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {
 mod tests {
     use super::*;
 
-    /// Released programs send and expect these numbers.
+    /// These numbers are on the wire and in stored logs.
     #[test]
     fn the_highest_bit_of_the_number_tells_the_kind() {
         let session = SessionId(3);

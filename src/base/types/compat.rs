@@ -1,4 +1,4 @@
-//! Reads what released programs have said about their sessions.
+//! Reads the labels of sessions.
 //!
 //! Holds: these functions never change, because they read stored labels, also in the replay of an old log.
 

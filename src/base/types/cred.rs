@@ -25,9 +25,8 @@ impl Cred {
     /// A caller whose rights the client has checked itself. A mount uses this: the kernel knows the
     /// capabilities, the user namespace and all groups of a caller.
     ///
-    /// From format level 3 on, the cluster acts as if root had asked, and new inodes belong to `uid` and
-    /// `gid`. Below that level, the cluster does its own check too, with the rights of `uid`, `gid` and the
-    /// first 255 of `groups`.
+    /// The cluster acts as if root had asked, and new inodes belong to `uid` and `gid`. The replay of a log
+    /// below format level 3 checks the rights of `uid`, `gid` and the first 255 of `groups` instead.
     ///
     /// As a mark, the number 4294967295 is appended to the supplementary groups. No real group can have this
     /// number.

@@ -41,8 +41,8 @@ impl DelegationUpdate {
     pub const STEPS_MAX: usize = 2048;
     /// A directory with more names cannot be taken, because the holder has to fetch all names.
     pub const NAMES_MAX: u64 = 32_768;
-    /// From format level 5 on, a delegation with this number or a higher one is *checked*: the cluster
-    /// believes neither that its steps fit into the quotas, nor their times. A tenant gets no others.
+    /// A delegation with this number or a higher one is *checked*: the cluster believes neither that its
+    /// steps fit into the quotas, nor their times. A tenant gets no others.
     pub const CHECKED_MIN: u64 = 1 << 31;
 
     /// See [`DelegationUpdate::CHECKED_MIN`].

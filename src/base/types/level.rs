@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 pub struct Level(pub u16);
 
 impl Level {
-    /// Every program knows this level, and every cluster begins with it.
+    /// The level of a state that has no record of its level.
     pub const FIRST: Self = Self(1);
     /// From this level on, blocks of snapshots are packed, and segments of the raft log reserve space ahead
     /// of their entries.

@@ -12,8 +12,8 @@ pub const SYMLINK_LEN_MAX: usize = 4095;
 pub const SYMLINKS_MAX: u32 = 40;
 /// Longest name of an extended attribute, in bytes (`XATTR_NAME_MAX`).
 pub const XATTR_NAME_LEN_MAX: usize = 255;
-/// Longest value of an extended attribute, in bytes (`XATTR_SIZE_MAX` of Linux). An ACL, and any value
-/// below format level 7, has at most 3,840 bytes.
+/// Longest value of an extended attribute, in bytes (`XATTR_SIZE_MAX` of Linux). An ACL has at most 3,840
+/// bytes.
 pub const XATTR_VALUE_LEN_MAX: usize = 64 << 10;
 /// Longest value that every format level takes. Stored notes are cut at this length, so it never changes.
 pub const XATTR_SHORT_LEN_MAX: usize = 3840;

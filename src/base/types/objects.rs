@@ -57,7 +57,7 @@ pub enum Note {
     /// The directory holds the parts of this upload.
     Upload = 6,
     /// The directory has not moved since this time (big-endian). The namespace stores its ctime in place of
-    /// the sender's bytes, and a rename removes the note. It needs format level 5, and no copy gets it.
+    /// the sender's bytes, and a rename removes the note. No copy gets it.
     Settled = 7,
 }
 

@@ -173,8 +173,8 @@ impl Publish {
     /// The most inline bytes of an `Update::PublishInline`: a quarter of a log entry.
     pub const INLINE_MAX: usize = 128 << 10;
 
-    /// Marks `at` as the time of the last write, which is no time that a program has set. From format level 4
-    /// on, it becomes the ctime too. The mark is a `grow_to` of 0.
+    /// Marks `at` as the time of the last write, which is no time that a program has set. It becomes the
+    /// ctime too. The mark is a `grow_to` of 0.
     pub fn written(self, at: Timestamp) -> Self {
         Self { grow_to: Some(0), mtime: Some(at), ..self }
     }

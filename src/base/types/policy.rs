@@ -33,8 +33,7 @@ pub enum Erasure {
 }
 
 impl Erasure {
-    /// In place of a time: files are always cold, and writers code their blocks themselves. It needs format
-    /// level 5.
+    /// In place of a time: files are always cold, and writers code their blocks themselves.
     pub const ON_WRITE: u64 = 0xec << 56 | 1;
     /// Fewer bytes than this are not coded: each shard takes at least a page of a disk.
     pub const LEN_MIN: u64 = 64 << 10;

@@ -297,7 +297,7 @@ pub struct Flush {
 }
 
 impl Flush {
-    /// The label of a mount begins so. Below format level 8, the cluster knows a mount only by that.
+    /// The label of a mount begins so. A session that has declared no kind counts as a mount by that.
     pub const MOUNT: &str = "mount at ";
     /// Most entries of [`Snapshot::silent`].
     pub const SILENT_MAX: usize = 16;

@@ -190,7 +190,7 @@ impl Operator {
     /// Gives an order for the background work on blocks.
     ///
     /// # Errors
-    /// If the command cannot find out whether the order took effect, or if the cluster is too old for orders.
+    /// If the command cannot find out whether the order took effect.
     pub async fn order(&mut self, order: Order) -> Result<Ordered, Failure> {
         self.until_judged(&MetaRequest::Order(order)).await
     }

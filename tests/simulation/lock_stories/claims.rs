@@ -1,4 +1,4 @@
-//! Stories about locks that Ann grants by herself. Bob knows no claims, like a client of release 0.5.
+//! Stories about locks that Ann grants by herself. Bob claims no locks.
 
 use pohmelfs_base::types::{InodeId, KeyInfo, KeyRole, KeyUsers};
 use pohmelfs_base::wire::PageTopic;

@@ -143,8 +143,8 @@ mod tests {
     }
 
     /// A mount marks a caller as *vouched* if the kernel has checked its permissions. The namespace then does
-    /// not check them again. Older programs do not know this mark, and all servers must reach the same state.
-    /// So the mark counts only from format level 3 on.
+    /// not check them again. The mark counts only from format level 3 on, so that an old log is replayed
+    /// with its own results.
     #[test]
     fn from_level_3_on_a_vouched_caller_makes_files_without_a_permission_check() {
         let mut bench = Bench::new();
