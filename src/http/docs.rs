@@ -124,7 +124,7 @@ fn render_type(schema: &Value) -> Html {
 mod tests {
     #[test]
     fn every_endpoint_and_schema_is_on_the_page() {
-        let document = crate::http::openapi();
+        let document = crate::http::api::openapi();
         let page = super::render(&document).into_string();
         assert!(document.paths.paths.len() >= 9);
         for path in document.paths.paths.keys() {

@@ -15,11 +15,9 @@ mod metrics;
 mod origins;
 mod page;
 
-pub use api::openapi;
-pub use get::{GetError, get};
+pub use get::get;
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::net::Key;
@@ -41,7 +39,8 @@ pub struct HttpOptions {
 /// The HTTP server of one metadata or data server.
 #[derive(Debug)]
 pub struct HttpServer {
-    address: SocketAddr,
+    #[cfg(test)]
+    address: std::net::SocketAddr,
     tasks: Tasks,
 }
 
@@ -66,13 +65,11 @@ impl HttpServer {
             }
         });
         logs::info!(address = %address, "http listens");
-        Ok(Self { address, tasks })
-    }
-
-    /// The address on which it listens.
-    #[must_use]
-    pub const fn address(&self) -> SocketAddr {
-        self.address
+        Ok(Self {
+            #[cfg(test)]
+            address,
+            tasks,
+        })
     }
 
     /// Waits a bounded time for requests in flight, then closes.

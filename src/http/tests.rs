@@ -15,7 +15,7 @@ use crate::wire::health::{Finding, HealthCode};
 use crate::wire::message::Topic;
 use crate::wire::status::states::{MemberRole, RaftState};
 use crate::wire::status::{
-    ClusterStatus, DataNodeStatus, GroupTotals, MetaNodeStatus, PathStatus, ServerRole, ServerStatus,
+    ClusterStatus, DataNodeStatus, GroupTotals, Health, MetaNodeStatus, PathStatus, ServerRole, ServerStatus,
     StatusError, StatusSource, Totals, kind_word, percent_encode,
 };
 
@@ -137,7 +137,7 @@ async fn start() -> (Arc<Fake>, HttpServer, String) {
     let fake = Arc::new(Fake::default());
     let options = super::HttpOptions { listen: "127.0.0.1:0".into(), lists_files: true, key: None };
     let server = HttpServer::start(&options, fake.clone()).await.unwrap();
-    let address = server.address().to_string();
+    let address = server.address.to_string();
     (fake, server, address)
 }
 
@@ -284,7 +284,7 @@ async fn files_are_listed_only_if_the_configuration_allows_it() {
     let options = super::HttpOptions { listen: "127.0.0.1:0".into(), lists_files: false, key: None };
     let server = HttpServer::start(&options, Arc::new(Fake::default())).await.unwrap();
     for route in ["/files?path=/", "/usage?path=/"] {
-        let (status, body) = json(&server.address().to_string(), route).await;
+        let (status, body) = json(&server.address.to_string(), route).await;
         assert!(status == 403 && body.to_string().contains("http_files"), "{status}: {body}");
     }
     server.stop().await;

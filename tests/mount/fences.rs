@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use pohmelfs_base::wire::health::HealthCode;
 use pohmelfs_base::wire::status::clients::Locks;
-use pohmelfs_base::wire::status::states::ListedLockState;
+use pohmelfs_base::wire::status::states::{ListedLockState, SessionState};
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::{Cluster, seed, until};
 
@@ -21,11 +21,11 @@ async fn passes_outage(mut model: Command, cluster: &mut Cluster, a: &Mount) -> 
             "lapse" => {
                 a.pause();
                 cluster.nodes.iter_mut().for_each(|node| node.resume());
-                until_state(cluster, a, "lapsed").await;
+                until_state(cluster, a, SessionState::Lapsed).await;
             }
             _ => {
                 a.resume();
-                until_state(cluster, a, "active").await;
+                until_state(cluster, a, SessionState::Active).await;
             }
         }
         writeln!(model.stdin.as_ref().unwrap()).unwrap();

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use pohmelfs_base::wire::status::clients::{Clients, Locks, SessionStatus};
-use pohmelfs_base::wire::status::states::ListedLockState;
+use pohmelfs_base::wire::status::states::{ListedLockState, SessionState};
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::{Cluster, Shape, until};
 
@@ -72,7 +72,7 @@ pub(super) fn evict(cluster: &Cluster, mount: &Mount) {
     }
 }
 
-pub(super) async fn until_state(cluster: &Cluster, mount: &Mount, state: &str) -> SessionStatus {
+pub(super) async fn until_state(cluster: &Cluster, mount: &Mount, state: SessionState) -> SessionStatus {
     until(&format!("the mount to be {state}"), async || match &sessions_of(cluster, mount)[..] {
         [only] if only.state == state => Ok(only.clone()),
         other => Err(format!("{other:?}")),
@@ -83,10 +83,10 @@ pub(super) async fn until_state(cluster: &Cluster, mount: &Mount, state: &str) -
 /// The mount lapses, and comes back after `meanwhile`.
 pub(super) async fn outage(cluster: &Cluster, mount: &Mount, meanwhile: impl FnOnce()) {
     mount.pause();
-    until_state(cluster, mount, "lapsed").await;
+    until_state(cluster, mount, SessionState::Lapsed).await;
     meanwhile();
     mount.resume();
-    until_state(cluster, mount, "active").await;
+    until_state(cluster, mount, SessionState::Active).await;
 }
 
 fn names(dir: &Path) -> Vec<String> {
@@ -145,7 +145,10 @@ async fn a_silent_mount_keeps_all_that_nobody_asks_for() {
             (client.locked_count, client.removed_count, &*client.version),
             (1, 1, env!("CARGO_PKG_VERSION"))
         );
-        assert_eq!((locks.len(), &*locks[0].state, locks[0].path.as_deref()), (1, "lapsed", Some("/d/lock")));
+        assert_eq!(
+            (locks.len(), locks[0].state, locks[0].path.as_deref()),
+            (1, ListedLockState::Lapsed, Some("/d/lock"))
+        );
         other.run("cat unsent d/lock && chmod 600 unsent && sleep 1");
     })
     .await;
@@ -315,7 +318,7 @@ async fn an_evicted_mount_regains_nothing_and_waits_out_its_time() {
     rival.run("wait && test -e served");
     assert!(fs::create_dir(a.path("barred")).is_err());
     assert!(cluster.command(&["clients", "evict", &id]).status.success());
-    until_state(&cluster, &a, "active").await;
+    until_state(&cluster, &a, SessionState::Active).await;
     until("the mount to work", async || fs::create_dir(a.path("back")).map_err(|e| e.to_string())).await;
     assert!(!holder.succeeds("mkdir fenced"));
     let unknown = cluster.command(&["clients", "evict", "999999"]);
