@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pohmelfs_client::{Client, ClientError, ExtentLocation, OpenOptions, Reader};
+use pohmelfs_client::{ClientError, ExtentLocation, OpenOptions, Reader};
 use pohmelfs_kit::content_of;
 use pohmelfs_transport::runtime;
 

@@ -21,7 +21,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::cluster::{meta_addresses, node_of};
+use super::cluster::meta_addresses;
 use super::delegation_stories::{Held, mkdir, name, succeeds};
 use super::distant::DistantReader;
 use super::workload;

@@ -3,20 +3,15 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use bytes::Bytes;
 use pohmelfs_base::types::limits::{KeyLimit, LimitedKey};
-use pohmelfs_base::types::{
-    Cred, Epoch, ExtentSource, KeyRole, Level, NodeAddress, Query, ROOT_INODE, codec,
-};
-use pohmelfs_base::wire::message::{DataRequest, MetaRequest, Reading, kind};
+use pohmelfs_base::types::{Cred, KeyRole};
 use pohmelfs_base::wire::recovery::Ordered;
-use pohmelfs_base::wire::{Class, Hello, Role};
 use pohmelfs_client::{Client, ClientOptions, OpenOptions};
 use pohmelfs_kit::judges::keys;
-use pohmelfs_transport::net::{Channel, ChannelOptions, Key};
+use pohmelfs_transport::net::Key;
 use pohmelfs_transport::runtime;
 
-use super::cluster::{address_of, meta_addresses, node_of};
+use super::cluster::meta_addresses;
 use super::stage::Stage;
 use super::tenant_stories::with_dir;
 

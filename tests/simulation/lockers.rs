@@ -17,9 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pohmelfs_base::types::{InodeId, KeyRole, Level, Lock, LockKind, LockOwner, LockRange};
-use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
-use pohmelfs_base::wire::status::ClusterStatus;
+use pohmelfs_base::types::{InodeId, KeyRole, Lock, LockKind, LockOwner, LockRange};
 use pohmelfs_client::fencing::{FileLocks, LockSet};
 use pohmelfs_client::{Client, ClientError, File};
 use pohmelfs_kit::judges::{Clock, keys};

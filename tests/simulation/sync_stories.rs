@@ -1,7 +1,7 @@
 //! Stories about small synced writes, whose bytes travel in the raft log (decision 0088).
 
 use futures::future::join_all;
-use pohmelfs_base::types::{Cred, Level, Lock, LockKind, LockOwner, LockRange};
+use pohmelfs_base::types::{Cred, Lock, LockKind, LockOwner, LockRange};
 use pohmelfs_base::wire::dump::{DumpReply, DumpRequest};
 use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
 use pohmelfs_client::backup::SnapshotReader;

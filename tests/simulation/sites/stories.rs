@@ -2,22 +2,18 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use pohmelfs_base::types::sites::Site::{self, First as A, Second as B};
 use pohmelfs_base::types::sites::SiteState::{CatchingUp, InStep, Only};
 use pohmelfs_base::types::sites::{ServerPlace, SiteOrder};
 use pohmelfs_base::types::{
-    BLOCK_LEN_MAX, Cred, Epoch, Erasure, FilesOrder, Job, Level, Name, NodeId, OpenSession, Policy, Query,
-    ROOT_INODE, RequestId, SessionId, StorageClass, Unlink, Update, UpdateReply, codec,
+    BLOCK_LEN_MAX, Erasure, FilesOrder, Job, NodeId, Policy, ROOT_INODE, StorageClass,
 };
 use pohmelfs_base::wire::health::HealthCode;
-use pohmelfs_base::wire::message::{MetaReply, MetaRequest, Reading, UpdateRequest, kind};
+use pohmelfs_base::wire::message::MetaRequest;
 use pohmelfs_base::wire::recovery::Order;
 use pohmelfs_base::wire::status::Health;
-use pohmelfs_base::wire::{Class, Hello, Role, RpcError};
 use pohmelfs_client::{Client, OpenOptions};
 use pohmelfs_kit::judges::workload;
-use pohmelfs_transport::net::{Channel, ChannelOptions};
 
 use super::ledger::Kind::{Block, Coded, Fast, Inline, Late, Packed};
 use super::machines::{CLIENTS, OUTSIDE, SPARE, Shape, TIE_BREAKER};
@@ -411,9 +407,4 @@ fn a_client_that_is_not_told_its_site_reads_from_the_nearer_one() {
         let len = world.crossed_len() - before;
         assert!(len < 100_000, "{len} bytes cross the link for a read in {site:?}");
     }
-}
-
-async fn ask(channel: &Channel, request: MetaRequest) -> Result<MetaReply, RpcError> {
-    let reply = channel.call(kind::META, codec::encode(&request).unwrap(), Bytes::new(), PATIENT).await?;
-    Ok(codec::decode(&reply.meta).unwrap())
 }
