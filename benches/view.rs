@@ -139,7 +139,7 @@ fn main() -> Outcome {
     let mut load = Load::default();
     let found = Op::Found { cluster: ClusterId(1), hash_seed: 7, layout: Layout::default() };
     let open = load.op(Update::OpenSession(OpenSession { ttl_ms: 10_000, label: "bench".into() }));
-    load.apply(&state, vec![found, Op::RaiseLevel(Level::PACKED), open])?;
+    load.apply(&state, vec![found, Op::RaiseLevel(Level(2)), open])?;
     for inodes in sizes {
         println!("\n{inodes} inodes");
         measure("fill", inodes.saturating_sub(load.requests as usize), || load.fill(&state, inodes))?;

@@ -10,7 +10,6 @@ use crate::types::sites::SitePlan;
 
 /// What a new cluster begins with.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Founding {
     /// For how long the trash of the root directory keeps what is removed.
     pub trash: Option<Duration>,

@@ -336,8 +336,7 @@ fn is_second_domain(map: &ClusterMap, node: NodeId, block: BlockRef, stayers: &[
 mod tests {
     use super::*;
     use crate::DataServer;
-    use crate::placement::form_groups;
-    use crate::placement::testing::{map_of, set_state, two_sites};
+    use crate::placement::testing::{default_groups, map_of, set_state, two_sites};
     use crate::testing::{Caller, Fake, block, config};
     use crate::types::NodeState;
     use crate::types::sites::{Site, SiteState};
@@ -361,7 +360,7 @@ mod tests {
     #[test]
     fn the_only_replica_in_a_second_domain_stays_unless_its_server_must_get_rid_of_it() {
         let mut map = map_of(&["a", "a", "a", "a", "b", "b", "b"]);
-        map.groups = form_groups(&map).into_iter().map(|group| (group.group, group)).collect();
+        map.groups = default_groups(&map).into_iter().map(|group| (group.group, group)).collect();
         let keeps = |map: &ClusterMap, node, third| {
             is_second_domain(map, NodeId(node), block(1, 1000).0, &[101, 102, third].map(NodeId))
         };

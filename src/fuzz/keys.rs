@@ -25,7 +25,7 @@ pub(super) fn key_file(input: &[u8]) {
 }
 
 pub(super) fn key_file_seeds() -> Vec<Vec<u8>> {
-    vec![AUTHORITY.issue(&client()).expect("the key is valid").into(), AUTHORITY.to_text().into()]
+    vec![AUTHORITY.issue(&client(), &[]).expect("the key is valid").into(), AUTHORITY.to_text().into()]
 }
 
 pub(super) fn handshake(input: &[u8]) {

@@ -41,7 +41,7 @@ pub(crate) fn file(dir: &Path, info: &KeyInfo) -> PathBuf {
     let path = dir.join(format!("{}.key", info.name));
     if !path.exists() {
         let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&path).unwrap();
-        file.write_all(AUTHORITY.issue(info).unwrap().as_bytes()).unwrap();
+        file.write_all(AUTHORITY.issue(info, &[]).unwrap().as_bytes()).unwrap();
     }
     path
 }

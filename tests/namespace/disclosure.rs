@@ -144,7 +144,7 @@ fn records_tell_users_no_more_than_their_queries() {
             assert!(asker.reached.contains(&inode), "seed {seed}: {place:?}");
         }
         for asked in all.iter().flat_map(|inode| probes(*inode)) {
-            match part.answer(&Cred::root(), &asked) {
+            match part.answer(None, &Cred::root(), &asked) {
                 Ok((Ok(reply), _)) => {
                     assert!(asker.answers(&asked).contains(&reply), "seed {seed}: {asked:?} gives {reply:?}");
                     shown += 1;

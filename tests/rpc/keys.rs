@@ -113,7 +113,7 @@ async fn a_caller_with_a_bad_key_is_told_the_cause() {
     expect(&setup, key(KeyInfo { begins: in_secs(DAY), ..client() }), "compare the clocks").await;
     expect(&setup, Authority::new().unwrap().key(&client()).unwrap(), "another authority").await;
     // This foreign key trusts the server's authority, so the refusal comes from the server.
-    let foreign = Authority::new().unwrap().issue(&client()).unwrap() + &authority.certificates();
+    let foreign = Authority::new().unwrap().issue(&client(), &[]).unwrap() + &authority.certificates();
     expect(&setup, Key::from_text(foreign).unwrap(), "which is from another authority").await;
     expect(&setup, key(client()), "laptop").await;
 }
@@ -162,8 +162,8 @@ async fn is_welcome(setup: &Setup, authority: &Authority, shown: Option<(&str, &
 #[tokio::test]
 async fn forged_malformed_or_missing_certificates_are_refused() {
     let (authority, setup) = cluster().await;
-    let good = authority.issue(&client()).unwrap();
-    let other = authority.issue(&client()).unwrap();
+    let good = authority.issue(&client(), &[]).unwrap();
+    let other = authority.issue(&client(), &[]).unwrap();
     assert!(is_welcome(&setup, &authority, Some((&good, &good))).await);
     assert!(!is_welcome(&setup, &authority, Some((&good, &other))).await, "swapped");
     assert!(!is_welcome(&setup, &authority, None).await, "none");
@@ -235,7 +235,7 @@ async fn a_server_reloads_its_key_file_and_trusts_the_old_authority_until_the_fi
     let dir = tempfile::tempdir().unwrap();
     let old = Authority::new().unwrap();
     let file = dir.path().join("host.key");
-    write(&file, &old.issue(&server()).unwrap(), 0o600);
+    write(&file, &old.issue(&server(), &[]).unwrap(), 0o600);
     let setup = serve_with(Key::load(&file).unwrap()).await;
     let new = Authority::from_text(old.successor().unwrap().to_text().as_bytes()).unwrap();
     let of_old = old.key(&client()).unwrap();
@@ -245,13 +245,13 @@ async fn a_server_reloads_its_key_file_and_trusts_the_old_authority_until_the_fi
 
     let open = channel_to(setup.address(), of_old.clone());
     expect_soon(&open, "laptop").await;
-    write(&file, &new.issue(&server()).unwrap(), 0o600);
+    write(&file, &new.issue(&server(), &[]).unwrap(), 0o600);
     until(|| setup.server.key().unwrap().has_two_authorities()).await;
     let new = new.without_former();
     expect(&setup, of_old, "laptop").await;
     expect(&setup, new.key(&client()).unwrap(), "laptop").await;
 
-    write(&file, &new.issue(&server()).unwrap(), 0o600);
+    write(&file, &new.issue(&server(), &[]).unwrap(), 0o600);
     expect_soon(&open, "another authority").await;
     expect(&setup, of_both, "laptop").await;
 }
@@ -261,8 +261,8 @@ fn a_bad_key_file_is_refused_and_no_message_shows_the_private_key() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new().unwrap();
     let file = dir.path().join("a.key");
-    let good = authority.issue(&server()).unwrap();
-    let other = authority.issue(&client()).unwrap();
+    let good = authority.issue(&server(), &[]).unwrap();
+    let other = authority.issue(&client(), &[]).unwrap();
     let private = |text: &str| text.rfind("-----BEGIN").unwrap();
     let secret = good[private(&good)..].lines().nth(2).unwrap();
     for (text, mode, words) in [
@@ -278,7 +278,7 @@ fn a_bad_key_file_is_refused_and_no_message_shows_the_private_key() {
         (format!("{}{}", &other[..private(&other)], &good[private(&good)..]), 0o600, "does not belong"),
         (other.clone(), 0o600, "not a server's key"),
         (authority.to_text(), 0o600, "not a key of a server or client"),
-        (authority.issue(&KeyInfo { expires: in_secs(-9), ..server() }).unwrap(), 0o600, "has expired"),
+        (authority.issue(&KeyInfo { expires: in_secs(-9), ..server() }, &[]).unwrap(), 0o600, "has expired"),
     ] {
         write(&file, &text, mode);
         let said = format!("{:?}", Key::of_server(&file, false));

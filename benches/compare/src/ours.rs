@@ -175,7 +175,7 @@ impl Ours {
 
 fn key_file(authority: &Authority, role: KeyRole) -> PathBuf {
     let (mut file, path) = tempfile::NamedTempFile::new().unwrap().keep().unwrap();
-    file.write_all(authority.issue(&keyed::key(role)).unwrap().as_bytes()).unwrap();
+    file.write_all(authority.issue(&keyed::key(role), &[]).unwrap().as_bytes()).unwrap();
     path
 }
 

@@ -74,7 +74,7 @@ pub use contents::{pending, staged};
 pub use delegations::{DelegationFinder, checked_delegations, delegation_of, delegation_on, needed_by};
 pub use holders::inode_lists::idle_generation;
 pub use holders::writers::writers;
-pub use inodes::policies::{policies_in_use, policy_of, tiered_policy_of};
+pub use inodes::policies::{policies_in_use, policy_of};
 pub use locks::claims as lock_claims;
 pub use locks::{lock_place, still_waits_at, waiting_at};
 pub use objects::access_keys::access_keys;

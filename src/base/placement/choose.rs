@@ -8,7 +8,7 @@ use super::quorum::{Quorum, crowding, has_spread_groups, survives_a_domain};
 use crate::types::sites::Sites;
 use crate::types::{ClusterMap, Group, GroupId, NodeId, StorageClass};
 
-/// If a class has more groups than this, [`choose_in`] first tries a random sample of this many groups. It
+/// If a class has more groups than this, [`choose`] first tries a random sample of this many groups. It
 /// searches all groups only if the sample has no good one.
 const SAMPLE_LEN: u32 = 64;
 /// [`choose_by_load`] compares this many draws: nearly all groups of a small cluster, where a bad choice
@@ -61,27 +61,10 @@ pub struct Choice<'m> {
 /// If several groups are equally good, two of them are drawn with `seed`, and the one with more room wins
 /// ("the power of two choices": the groups fill nearly evenly, without a rush to the emptiest one).
 ///
-/// `avoid` lists servers that the caller has just seen fail, although the map does not show that yet.
+/// `avoid` lists servers that the caller has just seen fail, although the map does not show that yet. The
+/// servers of an absent site are not usable either.
 #[must_use]
-pub fn choose<'m>(map: &'m ClusterMap, len: u64, seed: u64, avoid: &[NodeId]) -> Option<Choice<'m>> {
-    choose_in(map, Demand::default(), len, seed, avoid)
-}
-
-/// [`choose`] for any class and write rule.
-#[must_use]
-pub fn choose_in<'m>(
-    map: &'m ClusterMap,
-    demand: Demand,
-    len: u64,
-    seed: u64,
-    avoid: &[NodeId],
-) -> Option<Choice<'m>> {
-    choose_in_sites(map, None, demand, len, seed, avoid)
-}
-
-/// [`choose_in`] for a cluster that may have sites. The servers of an absent site are not usable.
-#[must_use]
-pub fn choose_in_sites<'m>(
+pub fn choose<'m>(
     map: &'m ClusterMap,
     sites: Option<&Sites>,
     demand: Demand,
@@ -92,7 +75,7 @@ pub fn choose_in_sites<'m>(
     choose_by_load(map, sites, demand, len, seed, avoid, |_| 0)
 }
 
-/// [`choose_in`] for a writer that has `load` bytes outstanding at each server. A whole group with less load
+/// [`choose`] for a writer that has `load` bytes outstanding at each server. A whole group with less load
 /// replaces the drawn one if it has nearly as much room, so that small servers do not fill up first.
 #[must_use]
 pub fn choose_by_load<'m>(
@@ -189,14 +172,17 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::placement::form_groups;
-    use crate::placement::testing::{map_of, set_state};
+    use crate::placement::testing::{default_groups, map_of, set_state};
     use crate::types::sites::{ServerPlace, Site, SitePlan, SiteState};
     use crate::types::{DomainLabel, NodeState};
 
+    fn usual<'m>(map: &'m ClusterMap, len: u64, seed: u64, avoid: &[NodeId]) -> Option<Choice<'m>> {
+        choose(map, None, Demand::default(), len, seed, avoid)
+    }
+
     fn ready(domains: &[&str]) -> ClusterMap {
         let mut map = map_of(domains);
-        let groups = form_groups(&map);
+        let groups = default_groups(&map);
         map.groups.extend(groups.into_iter().map(|g| (g.group, g)));
         map
     }
@@ -206,7 +192,7 @@ mod tests {
         let mut map = ready(&["a", "b", "c", "d"]);
         set_state(&mut map, NodeId(101), NodeState::Suspect);
         for seed in 0..100 {
-            let choice = choose(&map, 1, u64::wrapping_mul(seed, 0x9e37_79b9_7f4a_7c15), &[]).unwrap();
+            let choice = usual(&map, 1, u64::wrapping_mul(seed, 0x9e37_79b9_7f4a_7c15), &[]).unwrap();
             assert!(choice.whole);
             assert!(!choice.group.members.contains(&NodeId(101)));
         }
@@ -217,14 +203,14 @@ mod tests {
     #[test]
     fn a_group_within_one_domain_gets_no_blocks_once_there_are_better_groups() {
         let mut map = ready(&["a", "a", "a"]);
-        assert_eq!(choose(&map, 1, 7, &[]).unwrap().group.members.len(), 3, "no other group exists");
+        assert_eq!(usual(&map, 1, 7, &[]).unwrap().group.members.len(), 3, "no other group exists");
         let more = ready(&["a", "a", "a", "b", "c"]);
         map.data = more.data;
-        let new = form_groups(&map);
+        let new = default_groups(&map);
         assert!(!new.is_empty());
         map.groups.extend(new.into_iter().map(|g| (g.group, g)));
         for seed in 0..100 {
-            let choice = choose(&map, 1, u64::wrapping_mul(seed, 0x9e37_79b9_7f4a_7c15), &[]).unwrap();
+            let choice = usual(&map, 1, u64::wrapping_mul(seed, 0x9e37_79b9_7f4a_7c15), &[]).unwrap();
             let domains: BTreeSet<_> = choice.group.members.iter().map(|m| &map.data[m].domain).collect();
             assert_eq!(domains.len(), 3, "{:?}", choice.group);
         }
@@ -235,19 +221,21 @@ mod tests {
         let mut map = ready(&["a", "a", "a", "b"]);
         let far = NodeId(104);
         set_state(&mut map, far, NodeState::Down);
-        let new = form_groups(&map);
+        let new = default_groups(&map);
         map.groups.extend(new.into_iter().map(|g| (g.group, g)));
-        assert!(choose(&map, 1, 7, &[]).unwrap().whole);
+        assert!(usual(&map, 1, 7, &[]).unwrap().whole);
         set_state(&mut map, far, NodeState::Suspect);
-        assert_eq!(choose(&map, 1, 7, &[]), None);
+        assert_eq!(usual(&map, 1, 7, &[]), None);
         set_state(&mut map, far, NodeState::Up);
-        assert!((0..20).all(|seed| choose(&map, 1, seed, &[]).unwrap().group.members.contains(&far)));
-        assert_eq!(choose(&map, 1, 7, &[far]), None);
-        assert!(choose_in(&map, Demand { write_rule: Some(1), ..Demand::default() }, 1, 7, &[far]).is_some());
+        assert!((0..20).all(|seed| usual(&map, 1, seed, &[]).unwrap().group.members.contains(&far)));
+        assert_eq!(usual(&map, 1, 7, &[far]), None);
+        assert!(
+            choose(&map, None, Demand { write_rule: Some(1), ..Demand::default() }, 1, 7, &[far]).is_some()
+        );
         map.data.get_mut(&far).unwrap().capacity.free = 0;
-        assert_eq!(choose(&map, 1, 7, &[]), None);
+        assert_eq!(usual(&map, 1, 7, &[]), None);
         map.data.get_mut(&far).unwrap().capacity.total = 0;
-        assert!(choose(&map, 1, 7, &[]).is_some(), "all its disks have failed");
+        assert!(usual(&map, 1, 7, &[]).is_some(), "all its disks have failed");
     }
 
     #[test]
@@ -256,9 +244,9 @@ mod tests {
         let class = StorageClass::coded(2, 1).unwrap();
         for state in [NodeState::Up, NodeState::Down] {
             set_state(&mut map, NodeId(104), state);
-            let new = crate::placement::form_groups_in(&map, class, |_| true);
+            let new = crate::placement::form_groups(&map, None, class, |_| true);
             map.groups.extend(new.into_iter().map(|g| (g.group, g)));
-            let choice = choose_in(&map, Demand { class, write_rule: None }, 1, 7, &[]);
+            let choice = choose(&map, None, Demand { class, write_rule: None }, 1, 7, &[]);
             assert_eq!(choice.is_some(), state == NodeState::Up);
         }
     }
@@ -266,10 +254,10 @@ mod tests {
     #[test]
     fn one_lost_server_of_three_leaves_a_group_for_writes_and_two_leave_none() {
         let mut map = ready(&["a", "b", "c"]);
-        assert!(choose(&map, 1, 7, &[]).unwrap().whole);
-        assert!(!choose(&map, 1, 7, &[NodeId(102)]).unwrap().whole);
+        assert!(usual(&map, 1, 7, &[]).unwrap().whole);
+        assert!(!usual(&map, 1, 7, &[NodeId(102)]).unwrap().whole);
         set_state(&mut map, NodeId(101), NodeState::Down);
-        assert!(choose(&map, 1, 7, &[NodeId(102)]).is_none());
+        assert!(usual(&map, 1, 7, &[NodeId(102)]).is_none());
     }
 
     /// Groups are compared by the room of the members that would get the block. A full member must not make
@@ -285,7 +273,7 @@ mod tests {
         map.layout.durable_min = 1;
         map.groups.retain(|_, g| !(g.members.contains(&NodeId(103)) && g.members.contains(&NodeId(104))));
         let seeds = (0..200).map(|seed| u64::wrapping_mul(seed, 0x9e37_79b9_7f4a_7c15));
-        let chosen = seeds.filter_map(|seed| choose(&map, 1, seed, &[]));
+        let chosen = seeds.filter_map(|seed| usual(&map, 1, seed, &[]));
         let roomy = chosen.filter(|choice| choice.group.members.contains(&NodeId(104))).count();
         assert!(roomy > 120, "{roomy} of 200 went where there is most room");
     }
@@ -295,11 +283,11 @@ mod tests {
         let mut map = ready(&["a", "b", "c", "d"]);
         let classes = ["default", "1", "3+1"].map(|name| name.parse::<StorageClass>().unwrap());
         for class in classes {
-            let groups = crate::placement::form_groups_in(&map, class, |_| true);
+            let groups = crate::placement::form_groups(&map, None, class, |_| true);
             map.groups.extend(groups.into_iter().map(|g| (g.group, g)));
         }
         let class_of = |class, seed, avoid| {
-            choose_in(&map, Demand { class, write_rule: Some(1) }, 1, seed, avoid)
+            choose(&map, None, Demand { class, write_rule: Some(1) }, 1, seed, avoid)
                 .map(|choice| choice.group.group.class())
         };
         assert!(classes.iter().all(|class| (0..20).all(|seed| class_of(*class, seed, &[]) == Some(*class))));
@@ -325,7 +313,7 @@ mod tests {
     fn a_block_needs_both_sites_until_one_goes_on_alone() {
         let mut map = map_of(&["a", "a", "b", "b"]);
         map.layout.replica_count = 4;
-        let groups = form_groups(&map);
+        let groups = default_groups(&map);
         map.groups.extend(groups.into_iter().map(|g| (g.group, g)));
         let nodes = [101, 102, 103, 104].map(NodeId);
         let places = [Site::First, Site::First, Site::Second, Site::Second].map(ServerPlace::In);
@@ -335,7 +323,7 @@ mod tests {
         let alone = Sites { state: SiteState::Only(Site::First), ..both.clone() };
         let takes = |map: &ClusterMap, sites: &Sites, rule, avoid: &[NodeId]| {
             let demand = Demand { write_rule: Some(rule), ..Demand::default() };
-            choose_in_sites(map, Some(sites), demand, 1, 7, avoid).is_some()
+            choose(map, Some(sites), demand, 1, 7, avoid).is_some()
         };
         assert!(takes(&map, &both, 2, &nodes[1..3]) && !takes(&map, &both, 3, &nodes[1..3]));
         assert!(!takes(&map, &alone, 2, &nodes[..1]), "the absent site does not count, although it is up");
@@ -350,7 +338,7 @@ mod tests {
         for node in map.data.values_mut() {
             node.capacity.free = 10;
         }
-        assert!(choose(&map, 11, 3, &[]).is_none());
-        assert!(choose(&map, 10, 3, &[]).is_some());
+        assert!(usual(&map, 11, 3, &[]).is_none());
+        assert!(usual(&map, 10, 3, &[]).is_some());
     }
 }

@@ -45,7 +45,7 @@ pub fn exposure(map: &ClusterMap, class: StorageClass) -> Option<Exposure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::placement::form_groups_in;
+    use crate::placement::form_groups;
     use crate::placement::testing::map_of;
 
     #[test]
@@ -53,7 +53,7 @@ mod tests {
         let exposed = |domains: &str, class: &str| {
             let mut map = map_of(&Vec::from_iter(domains.split(' ')));
             let class = class.parse().unwrap();
-            let groups = form_groups_in(&map, class, |_| true);
+            let groups = form_groups(&map, None, class, |_| true);
             map.groups.extend(groups.into_iter().map(|group| (group.group, group)));
             exposure(&map, class).map(|exposure| exposure.what)
         };

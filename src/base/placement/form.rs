@@ -13,27 +13,6 @@ use crate::types::{ClusterMap, DataNode, Group, GroupId, NodeId, StorageClass, T
 /// call forms more.
 const NEW_GROUPS_MAX: usize = 64;
 
-/// The groups that `map` lacks, numbered from the first free id on; empty if it has all it needs.
-///
-/// A group is *whole* if all its stayers are up. If a block has N replicas, each server that takes blocks
-/// should belong to N whole groups, or to as many as can be formed. This has two benefits when a server is
-/// lost. Some whole groups remain, if enough other servers are up. And the other replicas of the lost blocks
-/// lie on several servers, so repair runs in parallel.
-#[must_use]
-pub fn form_groups(map: &ClusterMap) -> Vec<Group> {
-    form_groups_in(map, StorageClass::DEFAULT, |_| true)
-}
-
-/// Like [`form_groups`], for any class. Uses only the servers for which `may_join` is true.
-#[must_use]
-pub fn form_groups_in(
-    map: &ClusterMap,
-    class: StorageClass,
-    may_join: impl Fn(NodeId) -> bool,
-) -> Vec<Group> {
-    form_groups_across(map, None, class, may_join)
-}
-
 /// The servers of new groups. A site that has too few running servers for its share contributes silent ones,
 /// which catch up or are replaced later.
 fn pool<'m>(topology: &Topology<'m>, share: usize, may_join: impl Fn(NodeId) -> bool) -> Vec<&'m DataNode> {
@@ -53,9 +32,16 @@ fn pool<'m>(topology: &Topology<'m>, share: usize, may_join: impl Fn(NodeId) -> 
     pool
 }
 
-/// [`form_groups_in`] for a cluster that may have sites. `may_join` is asked about silent servers too.
+/// The groups that `map` lacks, numbered from the first free id on; empty if it has all it needs.
+///
+/// A group is *whole* if all its stayers are up. If a block has N replicas, each server that takes blocks
+/// should belong to N whole groups, or to as many as can be formed. This has two benefits when a server is
+/// lost. Some whole groups remain, if enough other servers are up. And the other replicas of the lost blocks
+/// lie on several servers, so repair runs in parallel.
+///
+/// Uses only the servers for which `may_join` is true. It is asked about silent servers too.
 #[must_use]
-pub fn form_groups_across(
+pub fn form_groups(
     map: &ClusterMap,
     sites: Option<&Sites>,
     class: StorageClass,
@@ -209,12 +195,12 @@ fn partners(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::placement::testing::{map_of, set_state};
+    use crate::placement::testing::{default_groups, map_of, set_state};
     use crate::types::NodeState;
 
     fn grow(map: &mut ClusterMap) {
         loop {
-            let new = form_groups(map);
+            let new = default_groups(map);
             if new.is_empty() {
                 return;
             }
@@ -274,7 +260,7 @@ mod tests {
         let domains: Vec<String> = (0..50).map(|i| format!("host-{}", i % 7)).collect();
         let mut map = map_of(&domains.iter().map(String::as_str).collect::<Vec<_>>());
         grow(&mut map);
-        assert!(form_groups(&map).is_empty());
+        assert!(default_groups(&map).is_empty());
         assert!(map.groups.len() <= 150, "{}", map.groups.len());
     }
 }

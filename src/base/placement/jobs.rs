@@ -10,13 +10,7 @@ use crate::types::{ClusterMap, DomainLabel, Group, Job, NodeId, StorageClass, Ti
 impl Facts {
     /// The groups that need a repair, a drain or a rebalance, each with its most urgent job.
     #[must_use]
-    pub fn jobs<'m>(&self, map: &'m ClusterMap) -> Vec<(&'m Group, Job)> {
-        self.jobs_in(map, None)
-    }
-
-    /// [`Facts::jobs`] for a cluster that may have sites.
-    #[must_use]
-    pub fn jobs_in<'m>(&self, map: &'m ClusterMap, sites: Option<&Sites>) -> Vec<(&'m Group, Job)> {
+    pub fn jobs<'m>(&self, map: &'m ClusterMap, sites: Option<&Sites>) -> Vec<(&'m Group, Job)> {
         let topology = Topology::new(map, sites);
         let domains: &ClusterMap = &topology.domains;
         let available = Vec::from_iter(all_sites(sites).iter().map(|&site| {
@@ -53,12 +47,6 @@ impl Facts {
         map.groups.values().filter_map(|group| Some((group, job(group)?))).collect()
     }
 
-    /// True if the servers of a tier are filled so unevenly that moves may help. Does not need `sizes`.
-    #[must_use]
-    pub fn is_uneven(&self) -> bool {
-        self.is_uneven_in(None)
-    }
-
     /// The takers among which a rebalance moves groups: those of one tier in one site.
     pub(super) fn pools(&self, sites: Option<&Sites>) -> Vec<Vec<(NodeId, Space)>> {
         let pool = |tier: Tier, site: Option<Site>| {
@@ -68,9 +56,9 @@ impl Facts {
         all_sites(sites).iter().flat_map(|site| Tier::ALL.map(|tier| pool(tier, *site))).collect()
     }
 
-    /// [`Facts::is_uneven`] for a cluster that may have sites.
+    /// True if the servers of a tier are filled so unevenly that moves may help. Does not need `sizes`.
     #[must_use]
-    pub fn is_uneven_in(&self, sites: Option<&Sites>) -> bool {
+    pub fn is_uneven(&self, sites: Option<&Sites>) -> bool {
         self.pools(sites).iter().any(|pool| {
             let all = || pool.iter().map(|(_, space)| space.fullness(space.stored));
             all().max().zip(all().min()).is_some_and(|(most, least)| most - least > GAP_MAX)

@@ -23,14 +23,11 @@ mod reuse;
 mod tiers;
 mod topology;
 
-pub use choose::{Choice, Demand, choose, choose_in};
-pub use choose::{choose_by_load, choose_in_sites};
+pub use choose::{Choice, Demand, choose, choose_by_load};
 pub use exposure::{Exposure, exposure};
 pub use facts::{Facts, Size, Space, domain_count};
-pub use form::form_groups_across;
-pub use form::{form_groups, form_groups_in};
+pub use form::form_groups;
 pub use moves::{Plan, call_back, newcomers, plan, thin_out};
-pub use moves::{call_back_in, plan_in, thin_out_in};
 pub use quorum::{Quorum, has_spread_groups, is_in_site, spans_domains, survives_a_domain};
 pub use returned_servers::{Places, reinstate};
 pub use reuse::{Shortage, forms_at_once, trim_lack};
@@ -43,7 +40,8 @@ pub mod testing {
 
     use crate::types::sites::{ServerPlace, SitePlan, Sites};
     use crate::types::{
-        Capacity, ClusterMap, DataNode, DomainLabel, NodeAddress, NodeId, NodeState, Timestamp,
+        Capacity, ClusterMap, DataNode, DomainLabel, Group, NodeAddress, NodeId, NodeState, StorageClass,
+        Timestamp,
     };
 
     pub fn map_of(domains: &[&str]) -> ClusterMap {
@@ -63,6 +61,11 @@ pub mod testing {
             map.data.insert(node, data);
         }
         map
+    }
+
+    /// The groups of the default class that `map` lacks, if all servers may join them.
+    pub fn default_groups(map: &ClusterMap) -> Vec<Group> {
+        super::form_groups(map, None, StorageClass::DEFAULT, |_| true)
     }
 
     /// The sites `a` and `b` with four replicas. Each word is a server's machine, such as `a1`.

@@ -56,18 +56,12 @@ pub struct Plan {
 /// Plans repairs and drains, beginning with the groups that can afford to lose the fewest members. Plans a
 /// rebalance only if repairs and drains gave no move and no split.
 #[must_use]
-pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
-    plan_in(map, facts, None)
-}
-
-/// [`plan`] for a cluster that may have sites.
-#[must_use]
-pub fn plan_in(map: &ClusterMap, facts: &Facts, sites: Option<&Sites>) -> Plan {
+pub fn plan(map: &ClusterMap, facts: &Facts, sites: Option<&Sites>) -> Plan {
     let topology = Topology::new(map, sites);
     let pools = facts.pools(sites);
     let mut planner = Planner::new(&topology, facts);
     planner.plan.uneven_len = pools.iter().map(|pool| planner.uneven_len(pool)).fold(0, u64::saturating_add);
-    let mut jobs = facts.jobs_in(map, sites);
+    let mut jobs = facts.jobs(map, sites);
     jobs.sort_by_cached_key(|(group, job)| {
         (margin(map, group), *job, survives_a_domain(map, group.group.class(), map.stayers(group)))
     });
@@ -95,14 +89,10 @@ fn margin(map: &ClusterMap, group: &Group) -> usize {
 /// Makes `node` a stayer again in the groups that it is leaving; the newest stayer of each leaves instead.
 /// Returns the changed groups. Coded groups are left to complete their moves, because the map does not say
 /// which shard a leaver has.
+///
+/// In a cluster with sites, the stayer that leaves is in the site of `node`.
 #[must_use]
-pub fn call_back(map: &ClusterMap, node: NodeId) -> Vec<Group> {
-    call_back_in(map, None, node)
-}
-
-/// [`call_back`] for a cluster that may have sites. The stayer that leaves is in the site of `node`.
-#[must_use]
-pub fn call_back_in(map: &ClusterMap, sites: Option<&Sites>, node: NodeId) -> Vec<Group> {
+pub fn call_back(map: &ClusterMap, sites: Option<&Sites>, node: NodeId) -> Vec<Group> {
     let back = |group: &Group| {
         let stayers = map.stayers(group);
         let is_leaver = group.members.contains(&node) && !stayers.contains(&node);
@@ -120,14 +110,10 @@ pub fn call_back_in(map: &ClusterMap, sites: Option<&Sites>, node: NodeId) -> Ve
 ///
 /// For the last place, the function prefers a server that is not among [`Facts::takers`]. Next, it prefers
 /// the server whose removal leaves the group with the most failure domains, and then the fullest server.
+///
+/// In a cluster with sites, the site with more stayers gives one up first.
 #[must_use]
-pub fn thin_out(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Vec<Group> {
-    thin_out_in(map, facts, None, replica_count)
-}
-
-/// [`thin_out`] for a cluster that may have sites. The site with more stayers gives one up first.
-#[must_use]
-pub fn thin_out_in(map: &ClusterMap, facts: &Facts, sites: Option<&Sites>, replica_count: u8) -> Vec<Group> {
+pub fn thin_out(map: &ClusterMap, facts: &Facts, sites: Option<&Sites>, replica_count: u8) -> Vec<Group> {
     let topology = Topology::new(map, sites);
     let mut planner = Planner::new(&topology, facts);
     let mut changed = Vec::new();

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::choose::{Demand, choose_in_sites};
+use super::choose::{Demand, choose};
 use super::facts::{Facts, GAP_MAX, Space};
 use super::form::{ClassLack, find_lack};
 use super::moves::with_stayer;
@@ -29,7 +29,7 @@ pub fn trim_lack(map: &ClusterMap, sites: Option<&Sites>, write_rule: u8, lackin
         return;
     }
     let demand = Demand { class, write_rule: Some(write_rule) };
-    let is_needed = is_spread(map, first) || choose_in_sites(map, sites, demand, 0, 0, &[]).is_none();
+    let is_needed = is_spread(map, first) || choose(map, sites, demand, 0, 0, &[]).is_none();
     lacking.truncate(usize::from(is_needed));
 }
 
@@ -65,7 +65,7 @@ pub fn forms_at_once(map: &ClusterMap, sites: Option<&Sites>, lacking: &[Group])
     // A new leader may need minutes to count the blocks, which is too long for writers without any group.
     let ends_stall = || {
         first.members.iter().filter_map(|node| map.data.get(node)).all(|server| server.state.takes_blocks())
-            && choose_in_sites(map, sites, Demand { class, write_rule: None }, 0, 0, &[]).is_none()
+            && choose(map, sites, Demand { class, write_rule: None }, 0, 0, &[]).is_none()
     };
     let is_urgent = || changes_quorum(map, sites, first) || (class == StorageClass::DEFAULT && ends_stall());
     map.groups_of(class).count() <= free_count(map, class)

@@ -53,13 +53,7 @@ impl Facts {
 
     /// The groups that `class` lacks. Only servers that send reports may join them.
     #[must_use]
-    pub fn new_groups(&self, map: &ClusterMap, class: StorageClass) -> Vec<Group> {
-        self.new_groups_in(map, None, class)
-    }
-
-    /// [`Facts::new_groups`] for a cluster that may have sites.
-    #[must_use]
-    pub fn new_groups_in(&self, map: &ClusterMap, sites: Option<&Sites>, class: StorageClass) -> Vec<Group> {
+    pub fn new_groups(&self, map: &ClusterMap, sites: Option<&Sites>, class: StorageClass) -> Vec<Group> {
         self.lack(map, sites, class).groups
     }
 
@@ -152,7 +146,7 @@ mod tests {
             fast: map.data.keys().copied().take(fast.split(' ').count()).collect(),
             ..Facts::default()
         };
-        for group in [StorageClass::DEFAULT, FAST].map(|class| facts.new_groups(&map, class)).concat() {
+        for group in [StorageClass::DEFAULT, FAST].map(|class| facts.new_groups(&map, None, class)).concat() {
             facts.sizes.insert(group.group, Size { block_count: 1, len: 1 << 20 });
             map.groups.insert(group.group, group);
         }
@@ -167,12 +161,12 @@ mod tests {
     /// Carries out all moves, and returns the members of the groups of `class`.
     fn settle(map: &mut ClusterMap, facts: &Facts, class: StorageClass) -> BTreeSet<u64> {
         for _ in 0..10 {
-            for mut group in plan(map, facts).moves {
+            for mut group in plan(map, facts, None).moves {
                 group.members.truncate(3);
                 map.groups.insert(group.group, group);
             }
         }
-        assert_eq!(plan(map, facts).moves, []);
+        assert_eq!(plan(map, facts, None).moves, []);
         map.groups_of(class).flat_map(|group| &group.members).map(|node| node.0).collect()
     }
 
@@ -205,7 +199,7 @@ mod tests {
         facts.lost.remove(&NodeId(103));
         facts.takers.insert(NodeId(103), ROOMY);
         assert_eq!(settle(&mut map, &facts, FAST), [101, 102, 103].into());
-        assert_eq!(facts.jobs(&map), []);
+        assert_eq!(facts.jobs(&map, None), []);
     }
 
     #[test]
@@ -213,7 +207,7 @@ mod tests {
         let (mut map, mut facts) = cluster("a b c", "a b c");
         lose(&mut facts, 103);
         assert_eq!(settle(&mut map, &facts, FAST), [101, 102, 106].into());
-        assert_eq!(facts.jobs(&map), []);
+        assert_eq!(facts.jobs(&map, None), []);
         facts.lost.clear();
         facts.takers.insert(NodeId(103), Space { free: 0, ..ROOMY });
         assert_eq!(settle(&mut map, &facts, FAST), [101, 102, 106].into());
@@ -225,7 +219,7 @@ mod tests {
     fn neither_a_rebalance_nor_a_repair_brings_standard_blocks_to_a_fast_server() {
         let (mut map, mut facts) = cluster("d e f", "a b c");
         (104..=106).for_each(|node| facts.takers.extend([(NodeId(node), Space { free: 1 << 30, ..ROOMY })]));
-        assert!(!facts.is_uneven());
+        assert!(!facts.is_uneven(None));
         assert_eq!(settle(&mut map, &facts, StorageClass::DEFAULT), [104, 105, 106].into());
         lose(&mut facts, 106);
         assert_eq!(settle(&mut map, &facts, StorageClass::DEFAULT), [104, 105, 106].into());

@@ -56,7 +56,6 @@ impl fmt::Display for Tier {
 
 /// An erasure code: any `data_count` of its shards give the block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Code {
     /// Shards that hold the bytes of the block.
     pub data_count: u8,

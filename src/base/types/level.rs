@@ -21,15 +21,10 @@ pub struct Level(pub u16);
 impl Level {
     /// The level of a state that has no record of its level.
     pub const FIRST: Self = Self(1);
-    /// From this level on, blocks of snapshots are packed, and segments of the raft log reserve space ahead
-    /// of their entries.
-    pub const PACKED: Self = Self(2);
     /// From this level on, a session may claim the files that it writes.
     pub const CLAIMS: Self = Self(3);
     /// From this level on, the cluster revokes keys and signs tokens.
     pub const RIGHTS: Self = Self(3);
-    /// From this level on, a session may own inodes, and one update may remove many names.
-    pub const DELEGATIONS: Self = Self(3);
     /// From this level on, the cluster trusts a client whose kernel has checked the rights of a caller. Also
     /// from this level on, a rename may leave a whiteout.
     pub const CALLERS: Self = Self(3);

@@ -29,7 +29,6 @@ pub enum SessionUpdate {
 
 /// What the cluster may expect of the client of a session. Nobody verifies it. New variants go to the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum SessionKind {
     /// A command, a gateway, or another program that uses the library.
     Program,

@@ -277,15 +277,6 @@ impl MetaRequest {
 /// Maximum number of troubles in one report of a data server.
 pub const TROUBLES_MAX: usize = 64;
 
-/// A problem of a server that still runs, worded for people.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HealthCheck {
-    /// The problem; names the server.
-    pub what: String,
-    /// What an operator can do about it.
-    pub hint: String,
-}
-
 /// The content of a variant that only holds its position, so that later variants keep their numbers. It has
 /// no value: such a message cannot be made, and fails to decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

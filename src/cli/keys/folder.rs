@@ -167,7 +167,7 @@ impl KeyFolder {
         key.begins = in_days(-EARLY_DAYS);
         key.expires = in_days((*days).into());
         let file = Self::file(&self.path, &key.name);
-        let text = self.authority.issue_for(key, hosts)?;
+        let text = self.authority.issue(key, hosts)?;
         self.save()?;
         write_secret(&file, text.as_bytes(), None)?;
         Ok(file)

@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::placement::{Demand, Quorum, choose_by_load, choose_in_sites};
+use crate::placement::{Demand, Quorum, choose, choose_by_load};
 use crate::runtime::{self, Backoff, Instant};
 use crate::types::sites::Sites;
 use crate::types::{
@@ -100,8 +100,7 @@ impl Transfers {
     /// bytes. The servers in `full` count as full, whatever the map says.
     fn is_full(&self, map: &ClusterMap, demand: Demand, len: u64, full: &[NodeId]) -> bool {
         let sites = self.connection.sites();
-        let takes =
-            |len, full: &[NodeId]| choose_in_sites(map, sites.as_deref(), demand, len, 0, full).is_some();
+        let takes = |len, full: &[NodeId]| choose(map, sites.as_deref(), demand, len, 0, full).is_some();
         !takes(len, full) && takes(0, &[]) && self.diskless_site(map).is_none()
     }
 
@@ -329,7 +328,7 @@ impl Transfers {
             match choose_by_load(&map, sites.as_deref(), demand, len, seed, &avoided, load) {
                 Some(choice) => (choice, &avoided),
                 None if !insists => return None,
-                None => (choose_in_sites(&map, sites.as_deref(), demand, len, seed, full)?, &[]),
+                None => (choose(&map, sites.as_deref(), demand, len, seed, full)?, &[]),
             };
         // The leavers of a coded group get no shard.
         let count = demand.class.code().map_or(usize::MAX, |_| map.width(demand.class));

@@ -259,7 +259,7 @@ impl Core {
     fn guess(&self, query: &Query) -> Option<FsResult<QueryReply>> {
         let delegation = self.delegations.usable();
         let delegated = delegation.as_ref().map(|delegation| &delegation.records);
-        Some(self.records.read_unleased(|part| part.answer_with(delegated, &Cred::root(), query)).ok()?.0)
+        Some(self.records.read_unleased(|part| part.answer(delegated, &Cred::root(), query)).ok()?.0)
     }
 
     /// True for a directory that the cluster would not delegate. The attempt would drop its cached names.

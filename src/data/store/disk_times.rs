@@ -17,7 +17,6 @@ const LIFE: Duration = Duration::from_secs(10);
 
 /// A moving average of times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RecentTime {
     /// The mean of about the last eight times.
     pub mean: Duration,
@@ -29,7 +28,6 @@ pub struct RecentTime {
 
 /// The recent times of one directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DiskTimes {
     /// Reads of up to 128 KiB, also those that the page cache answers.
     pub short_read: RecentTime,

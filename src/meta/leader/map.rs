@@ -30,10 +30,9 @@ impl MapTable {
         let fast = namespace::tiers::fast_servers(view)?;
         let sites = namespace::sites::sites(view)?;
         let drains = namespace::orders(view)?.drains;
-        let mut lacking =
-            placement::form_groups_across(&map, sites.as_ref(), StorageClass::DEFAULT, |node| {
-                !fast.contains(&node) && !drains.contains_key(&node)
-            });
+        let mut lacking = placement::form_groups(&map, sites.as_ref(), StorageClass::DEFAULT, |node| {
+            !fast.contains(&node) && !drains.contains_key(&node)
+        });
         if !lacking.is_empty() {
             let policies = namespace::policies_in_use(view)?;
             let rules = policies.iter().map(|stored| stored.policy.layout(map.layout).durable_min);

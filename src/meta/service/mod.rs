@@ -349,7 +349,7 @@ impl Service {
 
     async fn policy(&self, inode: InodeId, deadline: Instant) -> Result<StoragePolicyOf, RpcError> {
         self.linearize(deadline).await?;
-        self.read(|view, _| namespace::tiered_policy_of(view, inode))
+        self.read(|view, _| namespace::policy_of(view, inode))
     }
 
     async fn untiered_policy(&self, inode: InodeId, deadline: Instant) -> Result<MetaReply, RpcError> {

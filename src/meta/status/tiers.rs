@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::placement::{Demand, choose_in};
+use crate::placement::{Demand, choose};
 use crate::types::{ClusterMap, NodeId, NodeState, StorageClass, Tier};
 use crate::wire::health::{Finding, HealthCode};
 use crate::wire::status::{ClusterStatus, TierStatus};
@@ -62,8 +62,9 @@ fn spills(
 ) -> Option<(&'static str, String)> {
     let classes = || wanted.iter().copied().filter(|class| class.tier() == Tier::Fast);
     let takes = |len| {
-        classes()
-            .all(|class| choose_in(map, Demand { class, write_rule: class.width() }, len, 0, &[]).is_some())
+        classes().all(|class| {
+            choose(map, None, Demand { class, write_rule: class.width() }, len, 0, &[]).is_some()
+        })
     };
     if !takes(map.layout.block_len.into()) {
         let has_failed = fast

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::write_path::{Nodes, WritePath};
 use crate::full_disks::VoterDisks;
-use crate::placement::{Demand, Quorum, form_groups_across, spans_domains, survives_a_domain};
+use crate::placement::{Demand, Quorum, form_groups, spans_domains, survives_a_domain};
 use crate::raft::majority_of;
 use crate::types::sites::{Site, SiteState, Sites};
 use crate::types::{
@@ -155,7 +155,7 @@ impl Ideal {
         let mut spreadable = real.classes();
         spreadable.retain(|class| {
             let may_join = |node| class.tier() == Tier::Fast || !facts.fast.contains(&node);
-            let formed = form_groups_across(&map, sites.as_ref(), *class, may_join);
+            let formed = form_groups(&map, sites.as_ref(), *class, may_join);
             formed.iter().any(|group| survives_a_domain(&map, *class, &group.members))
         });
         map.groups = groups;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::placement::{Demand, choose_in_sites, form_groups_across};
+use crate::placement::{Demand, choose, form_groups};
 use crate::sites::transitions::{self, Contact};
 use crate::types::sites::{Site, Sites};
 use crate::types::{ClusterMap, NodeId, NodeState};
@@ -32,7 +32,7 @@ impl WritePath<'_> {
         let avoid = Vec::from_iter(gone.union(unreached).copied());
         let demands = || std::iter::once(demand).chain(demand.fallback(self.map));
         let finds_group = |map: &ClusterMap| {
-            demands().any(|demand| choose_in_sites(map, sites.as_ref(), demand, len, 0, &avoid).is_some())
+            demands().any(|demand| choose(map, sites.as_ref(), demand, len, 0, &avoid).is_some())
         };
         // Most losses leave a group as it is, which spares the copy of the map.
         if finds_group(self.map) {
@@ -45,7 +45,7 @@ impl WritePath<'_> {
             }
         }
         for Demand { class, .. } in demands() {
-            let formed = form_groups_across(&later, sites.as_ref(), class, |node| !self.fast.contains(&node));
+            let formed = form_groups(&later, sites.as_ref(), class, |node| !self.fast.contains(&node));
             later.groups.extend(formed.into_iter().map(|group| (group.group, group)));
         }
         finds_group(&later)

@@ -162,7 +162,10 @@ async fn start_data(world: &Arc<World>, count: u64) -> HashMap<NodeId, FakeServe
     });
     assert!(registered.await.iter().all(Result::is_ok));
     let is_complete = |service: &Arc<Service>| {
-        service.map().is_ok_and(|map| map.data.len() == servers.len() && form_groups(&map).is_empty())
+        service.map().is_ok_and(|map| {
+            map.data.len() == servers.len()
+                && form_groups(&map, None, crate::types::StorageClass::DEFAULT, |_| true).is_empty()
+        })
     };
     until("the groups are formed", || world.services.lock().values().all(is_complete).then_some(())).await;
     servers

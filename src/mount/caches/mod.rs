@@ -27,7 +27,6 @@ pub const MEMORY_LIMIT: &str = "cache_memory";
 
 /// The caches that the options of a mount ask for.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Caches {
     /// True if no option limits the memory.
     pub follows_memory: bool,

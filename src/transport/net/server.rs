@@ -104,12 +104,6 @@ impl Server {
 
     /// Notes for an operator about the key of this server and the keys of its callers.
     #[must_use]
-    pub fn key_notes(&self) -> Vec<String> {
-        self.key_findings().iter().map(Finding::to_string).collect()
-    }
-
-    /// As [`Server::key_notes`], with their codes.
-    #[must_use]
     pub fn key_findings(&self) -> Vec<Finding> {
         self.shared.callers.notes(self.key(), self.local)
     }

@@ -110,7 +110,7 @@ impl World {
     }
 
     fn set(&mut self, dir: InodeId, new: Policy) -> &mut Self {
-        let old = namespace::policy_of(&self.view, dir).unwrap().own;
+        let old = namespace::policy_of(&self.view, dir).unwrap().own.policy;
         self.command(Op::Rewrite(RewriteStep::Order(FilesOrder::Policy { dir, old, new }))).unwrap();
         self
     }
@@ -138,9 +138,9 @@ impl World {
     }
 
     fn release(&mut self) {
-        let due = rewrite::release_due(&self.view, Timestamp(self.now)).unwrap();
-        if let Some(step) = due {
-            self.command(Op::Rewrite(step)).unwrap();
+        let due = namespace::releasable(&self.view, Timestamp(self.now)).unwrap();
+        if let Some(until) = due {
+            self.command(Op::Rewrite(RewriteStep::Release(until))).unwrap();
         }
         assert_eq!(check(&self.view), Vec::<String>::new());
     }
@@ -347,7 +347,7 @@ fn a_freed_directory_is_not_assumed_to_have_the_same_policy_as_another() {
 fn replaced_blocks_stay_for_the_last_two_dumps_but_not_for_ever() {
     let (mut world, dir, file) = World::with_file();
     let due = |world: &World, days: u64| {
-        rewrite::release_due(&world.view, Timestamp(world.now).plus_millis(days * 86_400_000)).unwrap()
+        namespace::releasable(&world.view, Timestamp(world.now).plus_millis(days * 86_400_000)).unwrap()
     };
     world.fill(file, 1, 8 * K, 0).dump();
     assert_eq!(world.set(dir, replicas(2)).rewrite_all(), "Class 8K 2 replicas; => 1 in 16K");
@@ -364,7 +364,7 @@ fn a_dump_expires_when_both_the_clock_and_the_running_time_say_so() {
     const HOUR_MS: u64 = 3_600_000;
     let (mut world, dir, file) = World::with_file();
     let is_due = |world: &World, days: u64| {
-        rewrite::release_due(&world.view, Timestamp(world.now).plus_millis(days * 24 * HOUR_MS))
+        namespace::releasable(&world.view, Timestamp(world.now).plus_millis(days * 24 * HOUR_MS))
             .unwrap()
             .is_some()
     };

@@ -101,19 +101,11 @@ impl Partial {
         part
     }
 
-    /// Answers a query from the records that are known here.
+    /// Answers a query from the records that are known here, and those of `delegated` inodes.
     ///
     /// # Errors
     /// When the answer needs a record that is not known here.
-    pub fn answer(&self, cred: &Cred, query: &Query) -> Result<(FsResult<QueryReply>, Footprint), Lacking> {
-        self.answer_with(None, cred, query)
-    }
-
-    /// Like [`Partial::answer`], but also uses the records of delegated inodes.
-    ///
-    /// # Errors
-    /// As [`Partial::answer`].
-    pub fn answer_with(
+    pub fn answer(
         &self,
         delegated: Option<&DelegatedRecords>,
         cred: &Cred,
@@ -122,7 +114,7 @@ impl Partial {
         self.answer_or(None, delegated, cred, query)
     }
 
-    /// Like [`Partial::answer_with`], but takes attributes that are not known here from `spare`.
+    /// Like [`Partial::answer`], but takes attributes that are not known here from `spare`.
     ///
     /// # Errors
     /// As [`Partial::answer`].

@@ -15,7 +15,6 @@ pub type Holders = BTreeMap<SessionId, u32>;
 
 /// A waiting request that only lapsed locks conflict with.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Contest {
     pub waiter: SessionId,
     pub lock: Lock,

@@ -200,14 +200,6 @@ pub fn retains_blocks(view: &dyn View) -> Result<bool, ViewError> {
     Ok(!oldest(view, Timestamp(i64::MAX), 1)?.is_empty())
 }
 
-/// The step that frees retained blocks; none if the dumps still need all of them at `now`.
-///
-/// # Errors
-/// When the view cannot be read.
-pub fn release_due(view: &dyn View, now: Timestamp) -> Result<Option<RewriteStep>, ViewError> {
-    Ok(releasable(view, now)?.map(RewriteStep::Release))
-}
-
 /// No dump needs the blocks that were retained before the returned time; `None` if there are no such blocks.
 pub fn releasable(view: &dyn View, now: Timestamp) -> Result<Option<Timestamp>, ViewError> {
     let Some(superblock) = read::<Superblock>(view, keys::SUPERBLOCK)? else { return Ok(None) };

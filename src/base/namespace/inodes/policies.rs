@@ -23,8 +23,7 @@ use crate::namespace::store::{keys, version_records};
 use crate::namespace::{Txn, View, ViewError};
 use crate::types::object_versions::ObjectKey;
 use crate::types::{
-    Erasure, FileKind, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, StorageClass, StoragePolicy,
-    StoragePolicyOf,
+    Erasure, FileKind, InodeId, Layout, Policy, ROOT_INODE, StorageClass, StoragePolicy, StoragePolicyOf,
 };
 
 /// The `parent` of a file whose directory is not known.
@@ -38,12 +37,7 @@ records! { Policy = "policy"; }
 ///
 /// # Errors
 /// When the view cannot be read.
-pub fn policy_of(view: &dyn View, id: InodeId) -> Result<PolicyOf, ViewError> {
-    tiered_policy_of(view, id).map(StoragePolicyOf::without_tiers)
-}
-
-/// As [`policy_of`], with the tier.
-pub fn tiered_policy_of(view: &dyn View, id: InodeId) -> Result<StoragePolicyOf, ViewError> {
+pub fn policy_of(view: &dyn View, id: InodeId) -> Result<StoragePolicyOf, ViewError> {
     let mut policies = Policies::new(view)?;
     let inherited = match inode_of(view, id)? {
         _ if id == ROOT_INODE => StoragePolicy::default(),

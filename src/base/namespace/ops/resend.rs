@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn no_delegation_is_kept_at_an_older_level() {
         assert_eq!(
-            after_outage(Level::DELEGATIONS).view.get(&keys::ended_delegation(SessionId(1))).unwrap(),
+            after_outage(Level::CLAIMS).view.get(&keys::ended_delegation(SessionId(1))).unwrap(),
             None
         );
     }

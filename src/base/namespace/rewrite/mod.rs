@@ -47,4 +47,4 @@ pub use self::sample::InlineSample;
 pub use self::search::{Changed, adoptions, files_after, have_same_policy};
 pub use self::shared::{SharedBlocks, SharedUse};
 pub use self::snapshot_bytes::RecodingScan;
-pub use super::contents::dump_retention::{release_due, retains_blocks};
+pub use super::contents::dump_retention::retains_blocks;

@@ -163,7 +163,7 @@ fn with_sites_a_directory_inherits_only_values_that_survive_a_site() {
         bench.command(Op::Sites(SiteStep::Found(plan))).unwrap();
         let heir = make(&mut bench, a, "d", FileKind::Dir, 0o755);
         run(&mut bench, SnapshotUpdate::Inherit { dir: a, number: 1, removed }).unwrap();
-        let own = crate::namespace::policy_of(&bench.view, heir).unwrap().own;
+        let own = crate::namespace::policy_of(&bench.view, heir).unwrap().own.policy;
         assert_eq!(own, if survives { new } else { rest });
     }
 }

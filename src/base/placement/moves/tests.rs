@@ -1,8 +1,8 @@
 //! Clusters without I/O: plans are carried out at once, until nothing is left to do.
 
 use super::*;
-use crate::placement::testing::{map_of, set_state};
-use crate::placement::{Space, form_groups};
+use crate::placement::Space;
+use crate::placement::testing::{default_groups, map_of, set_state};
 use crate::types::{DomainLabel, Drain, NodeState, codec};
 
 /// Space of each server of `map_of`.
@@ -19,7 +19,7 @@ impl World {
     /// Makes one server for each entry of `domains`. All groups are on the first `old` servers, which are
     /// `percent` % full. The other servers have just joined.
     fn new(domains: &[&str], old: usize, percent: u64) -> Self {
-        let groups = form_groups(&map_of(&domains[..old]));
+        let groups = default_groups(&map_of(&domains[..old]));
         let len = TOTAL / 100 * percent * old as u64 / 3 / groups.len() as u64;
         Self::of(map_of(domains), groups, len)
     }
@@ -67,7 +67,7 @@ impl World {
                 |group: &Group| Group { group: group.group, members: self.map.stayers(group).to_vec() };
             self.put(self.map.groups.values().map(stayers).collect());
             self.report();
-            let plan = plan(&self.map, &self.facts);
+            let plan = plan(&self.map, &self.facts, None);
             if plan.moves.is_empty() && plan.splits.is_empty() {
                 return plan;
             }
@@ -112,7 +112,7 @@ fn group(id: u32, members: &[u64]) -> Group {
 }
 
 fn coded_groups(domains: &[&str]) -> Vec<Group> {
-    crate::placement::form_groups_in(&map_of(domains), "4+2".parse().unwrap(), |_| true)
+    crate::placement::form_groups(&map_of(domains), None, "4+2".parse().unwrap(), |_| true)
 }
 
 /// Each of three racks gets two shards, so a block with the erasure code 4+2 survives the loss of a rack.
@@ -125,11 +125,11 @@ fn shards_spread_evenly_over_too_few_domains_beside_replicas() {
             .all(|rack| group.members.iter().filter(|m| map.data[m].domain.0 == *rack).count() == 2)
     };
     assert!(coded_groups(&domains).iter().all(|group| is_even(&map_of(&domains), group)));
-    let groups = [coded_groups(&domains[..6]), form_groups(&map_of(&domains[..6]))].concat();
+    let groups = [coded_groups(&domains[..6]), default_groups(&map_of(&domains[..6]))].concat();
     let mut world = World::of(map_of(&domains), groups, TOTAL / 20);
     for lost in [None, Some(104)] {
         lost.into_iter().for_each(|id| world.lose(id));
-        assert!(world.move_all().homeless.is_empty() && world.facts.jobs(&world.map).is_empty());
+        assert!(world.move_all().homeless.is_empty() && world.facts.jobs(&world.map, None).is_empty());
         for group in world.map.groups.values() {
             assert!(
                 if is_coded(group) { is_even(&world.map, group) } else { group.members.len() == 3 },
@@ -145,10 +145,10 @@ fn only_an_empty_group_shrinks_when_its_class_is_too_wide() {
     for (len, lengths) in [(BLOCK, vec![]), (0, vec![5])] {
         let mut world = World::of(map_of(&domains), coded_groups(&domains), len);
         world.lose(101);
-        let moves = plan(&world.map, &world.facts).moves;
+        let moves = plan(&world.map, &world.facts, None).moves;
         assert_eq!(Vec::from_iter(moves.iter().map(|group| group.members.len())), lengths);
         world.put(moves);
-        assert_eq!(world.facts.jobs(&world.map).is_empty(), len == 0);
+        assert_eq!(world.facts.jobs(&world.map, None).is_empty(), len == 0);
     }
 }
 
@@ -197,16 +197,16 @@ fn the_most_endangered_group_is_repaired_first() {
     let mut world = World::of(map_of(&["a", "b", "c", "d", "e"]), groups, BLOCK);
     world.lose(101);
     world.lose(102);
-    let moves = plan(&world.map, &world.facts).moves;
+    let moves = plan(&world.map, &world.facts, None).moves;
     assert_eq!(moves[..2], [group(41, &[102, 103, 105, 101]), group(1, &[103, 104, 105, 101])]);
     assert_eq!(moves.len(), INCOMING_MAX);
     // The last copy does not wait, even if the only server that can take it is busy with other repairs.
     world.put((1..=8).map(|id| group(id, &[103, 104, 105, 101])).collect());
     world.facts.copying.extend((1..=8).map(GroupId));
     world.facts.takers.remove(&NodeId(104));
-    assert_eq!(plan(&world.map, &world.facts).moves, moves[..1]);
+    assert_eq!(plan(&world.map, &world.facts, None).moves, moves[..1]);
     world.facts.orders.paused.insert(Job::Repair);
-    assert_eq!(plan(&world.map, &world.facts).moves, []);
+    assert_eq!(plan(&world.map, &world.facts, None).moves, []);
 }
 
 /// The emptiest server would be the first choice for every group, but a repair through one server is slow.
@@ -223,7 +223,7 @@ fn a_repair_uses_all_servers_with_room_to_spare_and_a_drain_only_the_emptiest() 
         } else {
             world.drain(101, None)
         }
-        assert_eq!(plan(&world.map, &world.facts).moves.len(), fetchers * INCOMING_MAX, "{percent} %");
+        assert_eq!(plan(&world.map, &world.facts, None).moves.len(), fetchers * INCOMING_MAX, "{percent} %");
     }
 }
 
@@ -232,7 +232,7 @@ fn a_repair_writes_to_servers_that_need_not_read_for_it() {
     let groups = vec![group(1, &[101, 102, 103]), group(2, &[101, 104, 105]), group(3, &[106, 107, 108])];
     let mut world = World::of(map_of(&["a", "b", "c", "d", "e", "f", "g", "h"]), groups, TOTAL / 100);
     world.lose(101);
-    let moves = plan(&world.map, &world.facts).moves;
+    let moves = plan(&world.map, &world.facts, None).moves;
     assert_eq!(moves, [group(1, &[102, 103, 106, 101]), group(2, &[104, 105, 107, 101])]);
 }
 
@@ -251,9 +251,9 @@ fn without_room_a_lost_server_stays_in_its_groups() {
 fn a_drain_goes_to_the_successor_and_can_be_called_back() {
     let mut world = World::of(map_of(&["a", "b", "c", "d", "e"]), vec![group(1, &[101, 102, 103])], BLOCK);
     world.drain(101, Some(105));
-    world.put(plan(&world.map, &world.facts).moves);
+    world.put(plan(&world.map, &world.facts, None).moves);
     assert_eq!(world.map.groups[&GroupId(1)], group(1, &[102, 103, 105, 101]));
-    assert_eq!(call_back(&world.map, NodeId(101)), [group(1, &[102, 103, 101, 105])]);
+    assert_eq!(call_back(&world.map, None, NodeId(101)), [group(1, &[102, 103, 101, 105])]);
 }
 
 #[test]
@@ -262,9 +262,9 @@ fn a_leaver_stays_if_the_new_stayer_is_lost_or_has_no_room() {
         World::of(map_of(&["a", "b", "c", "d", "e"]), vec![group(1, &[102, 103, 104, 101])], BLOCK);
     let back = [group(1, &[102, 103, 101, 104])];
     let cramped = Facts { cramped: [(GroupId(1), NodeId(104))].into(), ..world.facts.clone() };
-    assert_eq!(plan(&world.map, &cramped).moves, back);
+    assert_eq!(plan(&world.map, &cramped, None).moves, back);
     world.lose(104);
-    assert_eq!(plan(&world.map, &world.facts).moves, back);
+    assert_eq!(plan(&world.map, &world.facts, None).moves, back);
 }
 
 #[test]
@@ -279,7 +279,7 @@ fn blocks_follow_a_change_of_failure_domains() {
 fn fewer_replicas_copy_nothing_and_more_copy_each_block_once() {
     let groups = (1..=60).map(|id| group(id, &[101, 102, 103])).collect();
     let mut world = World::of(map_of(&["a", "b", "c"]), groups, TOTAL / 100);
-    world.put(thin_out(&world.map, &world.facts, 2));
+    world.put(thin_out(&world.map, &world.facts, None, 2));
     world.map.layout.replica_count = 2;
     world.move_all();
     assert_eq!((world.moved, world.gap()), (0, 0));
@@ -306,7 +306,7 @@ fn a_thousand_servers() {
     let time = |what: &str, world: &mut World| {
         world.report();
         let began = std::time::Instant::now();
-        let count = plan(&world.map, &world.facts).moves.len();
+        let count = plan(&world.map, &world.facts, None).moves.len();
         println!("{what}: a plan of {count} moves takes {:?}", began.elapsed());
     };
     let measure = |what: &str, world: &mut World| {
@@ -321,10 +321,12 @@ fn a_thousand_servers() {
     set_state(&mut world.map, NodeId(101), NodeState::Up);
     measure("joined", &mut world);
     let began = std::time::Instant::now();
-    assert!(crate::placement::choose(&world.map, 1, 7, &[]).is_some());
+    assert!(
+        crate::placement::choose(&world.map, None, crate::placement::Demand::default(), 1, 7, &[]).is_some()
+    );
     println!("the choice of a group takes {:?}", began.elapsed());
     let began = std::time::Instant::now();
-    let count = form_groups(&world.map).len();
+    let count = default_groups(&world.map).len();
     println!("finding {count} missing groups takes {:?}", began.elapsed());
 
     // In these cases no group can move, so the search does not end early for having found enough moves.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::placement::testing::{map_of, set_state, two_sites};
-use crate::placement::{Size, plan_in, survives_a_site};
+use crate::placement::{Size, plan, survives_a_site};
 use crate::types::{DataNode, Drain, GroupId};
 
 const ROOMY: Space = Space { total: 1 << 40, free: 1 << 40, stored: 0 };
@@ -82,7 +82,7 @@ impl World {
         let width = self.map.width(self.class);
         for _ in 0..1000 {
             self.map.groups.values_mut().for_each(|group| group.members.truncate(width));
-            let mut step = self.facts.new_groups_in(&self.map, self.sites.as_ref(), self.class);
+            let mut step = self.facts.new_groups(&self.map, self.sites.as_ref(), self.class);
             if reuses {
                 trim_lack(&self.map, self.sites.as_ref(), self.map.layout.durable_min, &mut step);
             }
@@ -91,7 +91,7 @@ impl World {
                 step = [moves, formed].concat();
             }
             if step.is_empty() {
-                step = plan_in(&self.map, &self.facts, self.sites.as_ref()).moves;
+                step = plan(&self.map, &self.facts, self.sites.as_ref()).moves;
                 if step.is_empty() {
                     return;
                 }
@@ -259,7 +259,7 @@ fn the_loss_or_return_of_the_second_domain_moves_no_old_blocks() {
     let mut lost = World::repaired("b a a a");
     lost.stop(NodeId(101));
     for world in [lost, World::repaired("a a a b")] {
-        let lacking = world.facts.new_groups(&world.map, world.class);
+        let lacking = world.facts.new_groups(&world.map, None, world.class);
         assert!(!lacking.is_empty() && forms_at_once(&world.map, None, &lacking));
         assert_eq!(world.supply().0, []);
     }
@@ -270,7 +270,7 @@ fn writers_without_any_group_do_not_wait_for_a_reuse() {
     let mut world = World::repaired("a b c d e");
     for (node, is_stalled) in [(101, false), (102, true)] {
         world.stop(NodeId(node));
-        let lacking = world.facts.new_groups(&world.map, world.class);
+        let lacking = world.facts.new_groups(&world.map, None, world.class);
         assert!(!lacking.is_empty());
         assert_eq!(forms_at_once(&world.map, None, &lacking), is_stalled);
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::placement::testing::{set_state, two_sites};
-use crate::placement::{Size, Space, call_back_in, plan_in, thin_out_in};
+use crate::placement::{Size, Space, call_back, plan, thin_out};
 use crate::types::sites::SiteState;
 use crate::types::{Drain, GroupId};
 
@@ -36,7 +36,7 @@ impl World {
     /// Carries out all moves, and returns the stayers.
     fn settle(&mut self) -> Vec<u64> {
         for _ in 0..10 {
-            let Some(mut group) = plan_in(&self.map, &self.facts, Some(&self.sites)).moves.pop() else {
+            let Some(mut group) = plan(&self.map, &self.facts, Some(&self.sites)).moves.pop() else {
                 return sorted(&self.map.groups[&GROUP].members);
             };
             group.members.truncate(self.map.layout.replica_count.into());
@@ -46,7 +46,7 @@ impl World {
     }
 
     fn form(&self, class: StorageClass) -> Vec<Group> {
-        self.facts.new_groups_in(&self.map, Some(&self.sites), class)
+        self.facts.new_groups(&self.map, Some(&self.sites), class)
     }
 }
 
@@ -83,7 +83,7 @@ fn a_fast_group_needs_enough_machines_in_each_site() {
 fn a_conversion_evens_a_group_out_and_separates_its_machines() {
     let mut world = World::new("a1 a1 a1 a2 b1 b2", &[101, 102, 103]);
     assert_eq!(world.settle()[1..], [104, 105, 106]);
-    assert_eq!(world.facts.jobs_in(&world.map, Some(&world.sites)), []);
+    assert_eq!(world.facts.jobs(&world.map, Some(&world.sites)), []);
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_drain_moves_the_odd_replica_to_the_other_site_but_never_the_last() {
 fn a_site_with_more_room_causes_no_rebalance() {
     let mut world = World::new("a1 a2 b1 b2 b3", &[101, 102, 103, 104]);
     world.facts.takers.extend([101, 102].map(|id| (NodeId(id), Space { free: 1 << 30, ..ROOMY })));
-    assert!(world.facts.is_uneven() && !world.facts.is_uneven_in(Some(&world.sites)));
+    assert!(world.facts.is_uneven(None) && !world.facts.is_uneven(Some(&world.sites)));
     assert_eq!(world.settle(), [101, 102, 103, 104]);
 }
 
@@ -119,6 +119,6 @@ fn fewer_replicas_and_a_cancelled_drain_keep_both_sites() {
     let mut world = World::new("a1 a2 b1 b2 a3", &[101, 102, 103, 104, 105]);
     world.stop(&[103, 104]);
     let World { map, sites, facts } = &world;
-    assert_eq!(by_site(sites, &thin_out_in(map, facts, Some(sites), 2)[0].members[..2]), [1, 1]);
-    assert_eq!(sorted(&call_back_in(map, Some(sites), NodeId(105))[0].members[..4]), [101, 103, 104, 105]);
+    assert_eq!(by_site(sites, &thin_out(map, facts, Some(sites), 2)[0].members[..2]), [1, 1]);
+    assert_eq!(sorted(&call_back(map, Some(sites), NodeId(105))[0].members[..4]), [101, 103, 104, 105]);
 }

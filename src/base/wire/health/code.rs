@@ -36,7 +36,6 @@ macro_rules! codes {
     ($($(#[$doc:meta])+ $name:ident = $word:literal, $severity:ident;)+) => {
         /// The kind of a finding.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum HealthCode {
             $($(#[$doc])+ $name,)+
         }

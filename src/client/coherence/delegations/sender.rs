@@ -338,7 +338,9 @@ impl Sender {
     fn begin_delegation(&self, session: Arc<Session>) -> bool {
         let State { delegation, last_number, heuristics, .. } = &mut *self.delegations.state.write();
         let delegation = delegation.get_or_insert_with(|| {
-            if placement::choose(&self.connection.map(), ROOM_MIN, 0, &[]).is_none() {
+            if placement::choose(&self.connection.map(), None, placement::Demand::default(), ROOM_MIN, 0, &[])
+                .is_none()
+            {
                 heuristics.stop_packing(runtime::now());
             }
             let first = if self.connection.tokens.is_confined() { DelegationUpdate::CHECKED_MIN } else { 1 };

@@ -48,7 +48,7 @@ impl RecordCache {
     /// Waits for a late renewal, if `query` lacks nothing else. True if the cache is worth another look.
     pub(crate) async fn await_renewal(&self, asked: &Asked, cred: &Cred, query: &Query) -> bool {
         !asked.is_leased
-            && self.read_unleased(|part| part.answer(cred, query).is_ok())
+            && self.read_unleased(|part| part.answer(None, cred, query).is_ok())
             && self.renewal.wait(self.sources.delay()).await
     }
 

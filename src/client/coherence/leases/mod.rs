@@ -408,7 +408,7 @@ impl RecordCache {
         state.lacks_groups = false;
         drop(state);
         self.wanted.notify_one();
-        let answer = alone.answer_with(delegated, cred, query);
+        let answer = alone.answer(delegated, cred, query);
         if matches!(answer, Err(Lacking::Cluster)) {
             self.state.write().lacks_groups = true;
         }

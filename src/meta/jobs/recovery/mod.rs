@@ -390,11 +390,7 @@ impl Recovery {
     /// The next moves. Repairs that have lost their reason end first.
     fn plan(&self, map: &ClusterMap, sites: Option<&Sites>, facts: &Facts) -> Plan {
         let moves = placement::reinstate(map, facts, sites, &self.absences.lock().places);
-        if moves.is_empty() {
-            placement::plan_in(map, facts, sites)
-        } else {
-            Plan { moves, ..Plan::default() }
-        }
+        if moves.is_empty() { placement::plan(map, facts, sites) } else { Plan { moves, ..Plan::default() } }
     }
 
     /// Adds the moves of reused groups to `plan`, and returns the new groups.
@@ -413,10 +409,10 @@ impl Recovery {
             let running = || map.members(*group).filter(|member| member.state.answers()).count();
             group.class().width().is_some_and(|width| running() < width.into())
         };
-        facts.is_uneven_in(sites)
+        facts.is_uneven(sites)
             || map.groups.keys().any(is_short)
             || self.table.lock().has_moves()
-            || !facts.jobs_in(map, sites).is_empty()
+            || !facts.jobs(map, sites).is_empty()
             || Shortage::of(map, sites, facts).needs_sizes()
     }
 

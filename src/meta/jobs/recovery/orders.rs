@@ -47,7 +47,7 @@ pub(super) fn judge(order: Order, map: &ClusterMap, sites: Option<&Sites>, mut f
             }
             orders.drains.remove(&node);
             if state.answers() {
-                groups = placement::call_back_in(map, sites, node);
+                groups = placement::call_back(map, sites, node);
             }
         }
         Order::Files(_) => return Err("this order is about files, not about groups".into()),
@@ -112,7 +112,7 @@ fn add_class(map: &ClusterMap, sites: Option<&Sites>, facts: &Facts, class: Stor
         Some(sites) => Supply::new(map, sites, facts, None).admit(class, width)?,
         None => admit(map, facts, class, width)?,
     }
-    let groups = facts.new_groups_in(map, sites, class);
+    let groups = facts.new_groups(map, sites, class);
     Ok((!groups.is_empty()).then_some((Vec::new(), RecoveryStep::Regroup { epoch: map.epoch, groups })))
 }
 
@@ -257,7 +257,7 @@ fn policy(
         None => require_room(map, facts, replica_count)?,
     }
     Ok(Some((
-        placement::thin_out_in(map, facts, sites, replica_count),
+        placement::thin_out(map, facts, sites, replica_count),
         RecoveryStep::SetPolicy { replica_count, durable_min },
     )))
 }

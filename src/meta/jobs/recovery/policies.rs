@@ -108,7 +108,7 @@ impl Recovery {
         {
             return Ok(answer);
         }
-        if self.reader.read(|view, _| namespace::tiered_policy_of(view, dir))?.own.tier == rule {
+        if self.reader.read(|view, _| namespace::policy_of(view, dir))?.own.tier == rule {
             return Ok(Ordered::Already);
         }
         self.commit_policy(Op::Tiers(TierStep::Directory(dir, rule))).await
@@ -147,8 +147,9 @@ impl Recovery {
     /// otherwise the answer for the operator.
     async fn prepare(&self, dir: InodeId, new: Policy) -> Result<Option<Ordered>, RpcError> {
         let refused = |reason| Ok(Some(Ordered::Refused(reason)));
-        let (old, map) =
-            self.reader.read(|view, _| Ok((namespace::policy_of(view, dir)?, namespace::map(view)?)))?;
+        let (old, map) = self
+            .reader
+            .read(|view, _| Ok((namespace::policy_of(view, dir)?.without_tiers(), namespace::map(view)?)))?;
         if old.own == new {
             return Ok(Some(Ordered::Already));
         }
@@ -213,7 +214,7 @@ impl Recovery {
             && began.elapsed() < WALK_MAX
         {
             let listed = self.reader.read(|view, _| {
-                if inode != top && namespace::policy_of(view, inode)?.own.replica_count.is_some() {
+                if inode != top && namespace::policy_of(view, inode)?.own.policy.replica_count.is_some() {
                     return Ok(None);
                 }
                 Ok(namespace::query(view, &Cred::root(), &Query::List { inode, after, limit: PAGE })?.ok())

@@ -28,7 +28,7 @@ pub(super) fn of_moves(
     let sites = table.sites.as_deref();
     // A group that moves without a leaver is getting one more replica.
     let moving = table.moving(map).into_iter();
-    let jobs = moving.map(|group| (group, Job::Repair)).chain(facts.jobs_in(map, sites));
+    let jobs = moving.map(|group| (group, Job::Repair)).chain(facts.jobs(map, sites));
     let jobs: BTreeMap<GroupId, (&Group, Job)> =
         jobs.map(|(group, job)| (group.group, (group, job))).collect();
     let mut planned =
@@ -57,7 +57,7 @@ pub(super) fn of_moves(
         let fetches = fetchers.iter().filter_map(|node| worker(table, **node, Job::CatchUp.name()));
         let fetches = fetches.filter(|fetch| fetch.left_count > 0);
         let sizes = groups.map(|group| facts.size(group.group));
-        let uneven_len = if job == Job::Rebalance && facts.is_uneven_in(sites) { plan.uneven_len } else { 0 };
+        let uneven_len = if job == Job::Rebalance && facts.is_uneven(sites) { plan.uneven_len } else { 0 };
         let (len, count) =
             sizes.fold((uneven_len, 0), |sum, size| (sum.0 + size.len, sum.1 + size.block_count));
         let bytes_left = len.saturating_sub(sum(fetches.clone().map(|fetch| fetch.done_len)));

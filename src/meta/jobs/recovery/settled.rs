@@ -42,7 +42,7 @@ impl Inputs {
             orders: orders.clone(),
             takers: takers.keys().copied().collect(),
             spaces: takers.values().copied().collect(),
-            is_uneven: facts.is_uneven_in(table.sites.as_deref()),
+            is_uneven: facts.is_uneven(table.sites.as_deref()),
             lost: lost.clone(),
             cramped: cramped.clone(),
             copies: !copying.is_empty(),

@@ -18,7 +18,7 @@ use crate::jobs::runner::{NextStep, Worker};
 use crate::jobs::status_board::{ANOTHER_ATTEMPT, JobLine};
 use crate::namespace::rewrite::{Backfill, Destaging, Rewrite, StagedScan};
 use crate::namespace::{self, staged};
-use crate::placement::{Demand, choose_in_sites};
+use crate::placement::{Demand, choose};
 use crate::runtime::{self, Instant};
 use crate::types::sites::Sites;
 use crate::types::{Claim, ClusterMap, Job, MetaNode, StorageClass};
@@ -258,7 +258,7 @@ fn place(
         // The fast tier takes only blocks that get all their replicas.
         let all = if class.tier() == StorageClass::DEFAULT.tier() { None } else { class.width() };
         let rule = all.unwrap_or(write_rule).max(WRITE_RULE_MIN);
-        choose_in_sites(map, sites, Demand { class, write_rule: Some(rule) }, plan.len.into(), 0, &[])
+        choose(map, sites, Demand { class, write_rule: Some(rule) }, plan.len.into(), 0, &[])
             .map(|_| (class, rule))
     })?;
     plan.class = class;

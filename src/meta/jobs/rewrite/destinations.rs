@@ -12,8 +12,7 @@ use tokio::sync::MutexGuard;
 
 use crate::namespace::rewrite::Rewrite;
 use crate::placement::{
-    Demand, Quorum, choose_in, choose_in_sites, has_spread_groups, is_absent, survives_a_domain,
-    survives_a_site,
+    Demand, Quorum, choose, has_spread_groups, is_absent, survives_a_domain, survives_a_site,
 };
 use crate::runtime;
 use crate::types::sites::Sites;
@@ -117,7 +116,7 @@ impl Destinations {
                 && quorum.is_met_in(map, sites, *group, Vec::from_iter(keepers(*group)).into_iter())
         };
         let with_room = |len| {
-            choose_in_sites(map, sites, demand, len, runtime::random_u64(), &self.failed())
+            choose(map, sites, demand, len, runtime::random_u64(), &self.failed())
                 .map(|choice| choice.group.group)
         };
         // The servers that lend the room should be those that get it back.
@@ -154,7 +153,7 @@ impl Destinations {
 
     fn whole_group(&self, class: StorageClass, avoid: &[NodeId]) -> Option<&Group> {
         let choice =
-            choose_in(&self.map, Demand { class, write_rule: None }, 0, runtime::random_u64(), avoid)?;
+            choose(&self.map, None, Demand { class, write_rule: None }, 0, runtime::random_u64(), avoid)?;
         (choice.whole && self.is_spread(choice.group)).then_some(choice.group)
     }
 
@@ -176,8 +175,7 @@ impl Destinations {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::placement::form_groups;
-    use crate::placement::testing::{map_of, set_state};
+    use crate::placement::testing::{default_groups, map_of, set_state};
     use crate::types::NodeState::{Down, Up};
 
     #[test]
@@ -186,7 +184,7 @@ mod tests {
             [|server| server.state = Down, |server| server.capacity.total = 0];
         for fault in faults {
             let mut map = map_of(&["a", "b", "c"]);
-            map.groups = form_groups(&map).into_iter().map(|group| (group.group, group)).collect();
+            map.groups = default_groups(&map).into_iter().map(|group| (group.group, group)).collect();
             map.data.values_mut().for_each(|server| server.capacity.free = 0);
             fault(map.data.get_mut(&NodeId(103)).unwrap());
             let destinations = Destinations::new(map, None);
@@ -204,7 +202,7 @@ mod tests {
             let mut map = map_of(&["a", "a", "a", last]);
             for state in [Up, Down, Up] {
                 set_state(&mut map, NodeId(104), state);
-                let new = form_groups(&map);
+                let new = default_groups(&map);
                 map.groups.extend(new.into_iter().map(|group| (group.group, group)));
                 let destinations = Destinations::new(map.clone(), None);
                 let group = destinations.whole_group(StorageClass::DEFAULT, &[]);

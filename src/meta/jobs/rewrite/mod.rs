@@ -241,7 +241,7 @@ impl Rewriter {
         let shortage = self.tools.coordinator.shortage.clone();
         let is_awaited = std::mem::take(&mut shortage.lock().is_asked);
         let (epoch, orders, root) = self.tools.reader.read(|view, epoch| {
-            Ok((epoch, namespace::orders(view)?, namespace::tiered_policy_of(view, ROOT_INODE)?))
+            Ok((epoch, namespace::orders(view)?, namespace::policy_of(view, ROOT_INODE)?))
         })?;
         let has_policies = !root.is_uniform || root.own != StoragePolicy::default();
         let changed = self.tools.state.changed().as_mut().map(|changed| {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::full_disks::VoterDisks;
 use crate::peer_health::seconds;
-use crate::placement::{Demand, choose_in_sites};
+use crate::placement::{Demand, choose};
 use crate::raft::majority_of;
 use crate::survival::{Nodes, WritePath};
 use crate::types::sites::Sites;
@@ -500,14 +500,14 @@ fn of_space(map: &ClusterMap, sites: Option<&Sites>) -> Option<Finding> {
     };
     let nodes = map.data.values().filter(is_full).map(|node| node.node);
     let reason = |code, what| Some(Finding::new(code, what, hint).on(nodes));
-    match choose_in_sites(map, sites, USUAL, len, 0, &[]) {
+    match choose(map, sites, USUAL, len, 0, &[]) {
         Some(choice) if choice.whole => {
             reason(HealthCode::DataServerFull, format!("{who}: new blocks go to others"))
         }
         Some(_) => reason(HealthCode::SpaceShort, format!("{who}: new blocks get fewer replicas")),
         // Even an empty block would get no group, so lack of room is not the cause. `of_data_servers`
         // reports the real cause.
-        None if choose_in_sites(map, sites, USUAL, 0, 0, &[]).is_none() => None,
+        None if choose(map, sites, USUAL, 0, 0, &[]).is_none() => None,
         None => reason(HealthCode::SpaceExhausted, format!("{who}: writing fails (ENOSPC)")),
     }
 }

@@ -133,7 +133,8 @@ fn map_with(free: [u64; 4]) -> ClusterMap {
         };
         map.data.insert(node.node, node);
     }
-    map.groups = placement::form_groups(&map).into_iter().map(|group| (group.group, group)).collect();
+    map.groups =
+        placement::testing::default_groups(&map).into_iter().map(|group| (group.group, group)).collect();
     map
 }
 
@@ -238,7 +239,8 @@ fn the_health_names_a_data_server_that_lacks_blocks() {
 fn a_site_with_one_data_server_is_not_down_if_it_may_go_on_alone() {
     let mut map = placement::testing::map_of(&["a", "b"]);
     map.layout.replica_count = 2;
-    map.groups = placement::form_groups(&map).into_iter().map(|group| (group.group, group)).collect();
+    map.groups =
+        placement::testing::default_groups(&map).into_iter().map(|group| (group.group, group)).collect();
     placement::testing::set_state(&mut map, NodeId(102), NodeState::Down);
     let places = (101..).map(NodeId).zip(Site::BOTH.map(ServerPlace::In)).collect();
     let names = ["a", "b"].map(|name| DomainLabel(name.into()));

@@ -2,7 +2,7 @@
 
 use super::report::{ClusterPart, Risk, of_any_loss, of_site_loss};
 use crate::full_disks::VoterDisks;
-use crate::placement::form_groups_in;
+use crate::placement::form_groups;
 use crate::placement::testing::{map_of, set_state};
 use crate::survival::{Facts, Harm, Judge, SiteFitness};
 use crate::types::sites::{ServerPlace, Site, SitePlan, SiteState, Sites};
@@ -48,7 +48,7 @@ impl Layout {
             server.address = NodeAddress(format!("host{}:1", server.node.0));
         }
         for class in [StorageClass::DEFAULT, class] {
-            let groups = form_groups_in(&map, class, |_| true);
+            let groups = form_groups(&map, None, class, |_| true);
             map.groups.extend(groups.into_iter().map(|group| (group.group, group)));
         }
         let replicated = if class.code().is_some() { StorageClass::DEFAULT } else { class };
@@ -64,7 +64,7 @@ impl Layout {
         let map = &mut layout.map;
         map.layout.replica_count = u8::try_from(map.data.len()).unwrap();
         map.groups.retain(|group, _| group.class() != StorageClass::DEFAULT);
-        let groups = form_groups_in(map, StorageClass::DEFAULT, |_| true);
+        let groups = form_groups(map, None, StorageClass::DEFAULT, |_| true);
         map.groups.extend(groups.into_iter().map(|group| (group.group, group)));
         let names = ["a", "b"].map(|name| DomainLabel(name.into()));
         let mut sites = Sites::new(SitePlan {

@@ -53,7 +53,6 @@ use crate::types::{InodeId, Lock, LockKind, LockOwner, LockRange, SessionId, Unl
 
 /// Whose changes a lost exclusive lock stops, besides those of its own file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum FenceScope {
     /// No other file is fenced. This suits file servers, which hold the locks of all their clients.
     File,

@@ -138,22 +138,14 @@ impl Authority {
     /// # Errors
     /// As [`Authority::issue`].
     pub fn key(&self, info: &KeyInfo) -> Result<Key, KeyError> {
-        Key::from_text(self.issue(info)?)
+        Key::from_text(self.issue(info, &[])?)
     }
 
-    /// The text of a new key file.
-    ///
-    /// # Errors
-    /// If the name or the path in `info` is not allowed.
-    pub fn issue(&self, info: &KeyInfo) -> Result<String, KeyError> {
-        self.issue_for(info, &[])
-    }
-
-    /// As [`Authority::issue`], for a server that browsers reach under these names or IP addresses.
+    /// The text of a new key file. Browsers reach a server under the names or IP addresses in `hosts`.
     ///
     /// # Errors
     /// If the name or the path in `info` is not allowed, or if `hosts` has too many names or an invalid one.
-    pub fn issue_for(&self, info: &KeyInfo, hosts: &[String]) -> Result<String, KeyError> {
+    pub fn issue(&self, info: &KeyInfo, hosts: &[String]) -> Result<String, KeyError> {
         certificate::check(info).map_err(KeyError::new)?;
         if hosts.len() > HOSTS_MAX || hosts.iter().any(|host| host.len() > HOST_LEN_MAX) {
             return Err(KeyError::new(format!(

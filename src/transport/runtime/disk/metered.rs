@@ -17,7 +17,6 @@ use crate::runtime::Instant;
 
 /// A part of a server that writes to a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DiskPart {
     /// The Raft log.
     Log,

@@ -27,12 +27,6 @@ impl FileStream {
     pub fn uncached(file: Box<dyn DiskFile>) -> Self {
         Self { file, at: 0, way: Way::Direct }
     }
-
-    /// The file itself.
-    #[must_use]
-    pub fn into_file(self) -> Box<dyn DiskFile> {
-        self.file
-    }
 }
 
 impl Read for FileStream {

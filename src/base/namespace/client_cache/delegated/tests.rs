@@ -14,7 +14,7 @@ const DELEGATION: u64 = 7;
 fn holder(id_count: u16) -> (Bench, DelegatedRecords, InodeId) {
     let mut bench = Bench::new();
     bench.with_groups();
-    bench.command(Op::RaiseLevel(Level::DELEGATIONS)).unwrap();
+    bench.command(Op::RaiseLevel(Level::CLAIMS)).unwrap();
     let dir = bench.made(MakeNode { kind: FileKind::Dir, mode: 0o777, ..bench.file("d") });
     let inodes = vec![ROOT_INODE, dir];
     let taken = bench.update(Update::Delegation(DelegationUpdate::Take {

@@ -119,7 +119,7 @@ fn a_partial_view_answers_like_the_whole_namespace_or_not_at_all() {
                 let cred = if dice.below(4) == 0 { stranger.clone() } else { Cred::root() };
                 let question = a_question(&mut dice);
                 let expected = query(&bench.view, &cred, &question).unwrap();
-                match part.answer(&cred, &question) {
+                match part.answer(None, &cred, &question) {
                     Ok((answer, _)) => {
                         assert_eq!(answer, expected, "seed {seed}, {question:?}");
                         answered += 1;
@@ -127,7 +127,7 @@ fn a_partial_view_answers_like_the_whole_namespace_or_not_at_all() {
                     Err(_) => {
                         let records = read(&bench, &cred, &question);
                         let once = Partial::for_one_answer(records.clone(), &part);
-                        assert_eq!(once.answer(&cred, &question).unwrap().0, expected, "seed {seed}");
+                        assert_eq!(once.answer(None, &cred, &question).unwrap().0, expected, "seed {seed}");
                         part.learn(records, LogIndex(at), |_| Cacheable::All);
                         part.evict(if seed % 3 == 0 { 2000 } else { usize::MAX }, |inode, slot| {
                             inode.0 % 2 * u64::from(slot.is_none()) * u64::MAX
@@ -165,14 +165,14 @@ fn a_full_part_keeps_the_records_that_are_in_use() {
     for number in 0..500 {
         bench.make_file(&number.to_string());
         part.learn(read(&bench, &root, &lookup(number)), LogIndex(number), |_| Cacheable::All);
-        let hot = part.answer(&root, &lookup(0)).unwrap().1;
+        let hot = part.answer(None, &root, &lookup(0)).unwrap().1;
         let now = part.learnt_len();
         part.evict(LEN_MAX, |inode, slot| {
             now * u64::from(
                 slot.map_or(hot.inodes.contains(&inode), |slot| hot.slots.contains(&(inode, slot))),
             )
         });
-        assert!([0, number].iter().all(|used| part.answer(&root, &lookup(*used)).is_ok()), "{number}");
+        assert!([0, number].iter().all(|used| part.answer(None, &root, &lookup(*used)).is_ok()), "{number}");
         assert!(part.len() <= LEN_MAX && (number < 100 || part.len() > LEN_MAX / 2));
     }
 }
@@ -188,11 +188,11 @@ fn an_older_record_does_not_replace_a_newer_one() {
     let mut part = Partial::default();
     part.learn(new, LogIndex(2), |_| Cacheable::Single);
     part.learn(old, LogIndex(1), |_| Cacheable::Single);
-    assert_eq!(part.answer(&Cred::root(), &question).unwrap().0, bench.ask(&question));
+    assert_eq!(part.answer(None, &Cred::root(), &question).unwrap().0, bench.ask(&question));
     let len = part.len();
     part.forget(file);
     assert!(part.len() < len && part.is_empty());
-    assert_eq!(part.answer(&Cred::root(), &question).unwrap_err(), Lacking::Inode);
+    assert_eq!(part.answer(None, &Cred::root(), &question).unwrap_err(), Lacking::Inode);
 }
 
 /// The byte at each offset of `range`; 0 in a hole.
@@ -234,7 +234,7 @@ fn own_writes_and_fetched_pages_of_extents_show_the_stored_bytes() {
                 }
                 let publish = Publish { inode, extents, grow_to: None, append: false, mtime: None };
                 bench.update(Update::Publish(publish)).unwrap();
-            } else if let Ok((answer, _)) = part.answer(&root, &question) {
+            } else if let Ok((answer, _)) = part.answer(None, &root, &question) {
                 assert_eq!(
                     bytes_in(answer, range.clone()),
                     bytes_in(bench.ask(&question), range),
@@ -244,11 +244,12 @@ fn own_writes_and_fetched_pages_of_extents_show_the_stored_bytes() {
             } else {
                 let page = if seed % 2 == 0 { part.page_around(&question, usize::MAX) } else { None };
                 let records = read(&bench, &root, page.as_ref().unwrap_or(&question));
-                let answer = |alone: Partial| alone.answer(&root, &question).ok().map(|(reply, _)| reply);
+                let answer =
+                    |alone: Partial| alone.answer(None, &root, &question).ok().map(|(reply, _)| reply);
                 let whole = answer(Partial::for_one_answer(records.clone(), &part));
                 assert_eq!(answer(Partial::for_query(&records, &question, &part)), whole, "seed {seed}");
                 part.learn(records, at, |_| Cacheable::All);
-                assert!(part.answer(&root, &question).is_ok(), "seed {seed}");
+                assert!(part.answer(None, &root, &question).is_ok(), "seed {seed}");
                 part.evict(if seed % 3 == 0 { 3000 } else { usize::MAX }, |_, _| 0);
             }
         }

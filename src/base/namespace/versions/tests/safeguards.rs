@@ -44,7 +44,7 @@ impl Bucket {
     }
 
     fn replica_count(&self, inode: InodeId) -> Option<u8> {
-        policy_of(&self.bench.view, inode).unwrap().inherited.replica_count
+        policy_of(&self.bench.view, inode).unwrap().inherited.policy.replica_count
     }
 
     /// The classes of the blocks that the rewriter would write for a file.
