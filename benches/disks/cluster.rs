@@ -1,5 +1,6 @@
 //! Twelve data servers, a metadata server and a host for clients, in one thread under a simulated clock.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -122,7 +123,10 @@ impl Cluster {
         config.timers.repair_ms = config.timers.down_ms;
         let disks = Arc::new(self.disks[META].clone());
         self.power_on(META, async move {
-            panic!("{}", MetaServer::start_with_key(disks, config, None).await.unwrap().failed().await);
+            panic!(
+                "{}",
+                MetaServer::start(disks, config, None, BTreeMap::new()).await.unwrap().failed().await
+            );
         });
     }
 
@@ -147,7 +151,7 @@ impl Cluster {
         let disks = Arc::new(self.disks[server].clone());
         let source = self.sources[server].clone();
         self.power_on(server, async move {
-            let server = DataServer::start_with_key(disks, config, None).await.unwrap();
+            let server = DataServer::start(disks, config, None, None).await.unwrap();
             *source.lock() = Some(server.status_source());
             std::future::pending::<()>().await;
         });
@@ -198,7 +202,7 @@ impl Cluster {
 
     pub fn order(&mut self, order: Order) {
         self.run(async move {
-            Operator::with_key(&[NodeAddress(address(META))], None).order(order).await.map(drop).unwrap()
+            Operator::new(&[NodeAddress(address(META))], None).order(order).await.map(drop).unwrap()
         });
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn start_meta(
         let mut is_waiting = false;
         loop {
             let disk = Arc::new(RealDisk);
-            match MetaServer::start_remembering(disk, config.clone(), key.clone(), voters.clone()).await {
+            match MetaServer::start(disk, config.clone(), key.clone(), voters.clone()).await {
                 Ok(server) => {
                     let server = server.with_history().with_founding(founding);
                     return Ok(Box::new(Running { server, voter_file }) as Box<dyn RunningServer>);
@@ -112,7 +112,8 @@ pub(super) fn start_data(
         }
         // This path leads to the running program even after its file was replaced by a newer one.
         let program = PathBuf::from("/proc/self/exe");
-        let server = DataServer::start_kept(program, config, key).await.map_err(|e| e.to_string())?;
+        let server = DataServer::start(Arc::new(RealDisk), config, key, Some(program)).await;
+        let server = server.map_err(|e| e.to_string())?;
         let file = std::path::absolute(&file).unwrap_or(file);
         Ok(Box::new(Running { server: server.with_config_file(file), voter_file }) as Box<dyn RunningServer>)
     }

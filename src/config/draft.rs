@@ -30,11 +30,11 @@ impl Draft {
         Ok(Self { path: path.to_owned(), text: stored.clone().unwrap_or(text), stored })
     }
 
-    /// The machine, and the data server of its fast disks.
+    /// The machine that the text describes.
     ///
     /// # Errors
     /// The error has a line for each mistake.
-    pub fn load(&self) -> Result<(Machine, Option<DataConfig>), ConfigError> {
+    pub fn load(&self) -> Result<Machine, ConfigError> {
         let file =
             PartedFile { name: self.path.display().to_string(), top: read::parse(&self.text, &self.path)? };
         Machine::of(&Source { file: Some(self.path.clone()), ..Source::default() }, &file)
@@ -56,9 +56,9 @@ impl Draft {
         id_for: impl FnOnce(&DataConfig) -> u64,
         directory_on: impl Fn(&Path, &DataConfig) -> PathBuf,
     ) -> Result<(), ConfigError> {
-        let (machine, there) = self.load()?;
+        let machine = self.load()?;
         let refuse = |why: &str| Err(ConfigError::Read(format!("{} {why}", self.path.display())));
-        let mut server = match (machine.data, there) {
+        let mut server = match (machine.data, machine.fast) {
             _ if disks.is_empty() => return Ok(()),
             (_, Some(there)) if are_on(&there.directories, disks) => return Ok(()),
             (_, Some(_)) => return refuse("has other fast disks: `pohmelfs disk` changes them"),
@@ -91,7 +91,7 @@ impl Draft {
             }
         }
         let changed = Self { text, ..self.clone() };
-        if changed.load().ok() != Some((self.load()?.0, None)) {
+        if changed.load().ok() != Some(Machine { fast: None, ..self.load()? }) {
             let file = self.path.display();
             return Err(ConfigError::Read(format!("take `{FAST}` out of {file}, and repeat the command")));
         }
@@ -112,7 +112,7 @@ impl Draft {
     /// Returns false if the list is outdated but stays, as it does in the form `[[meta.peers]]`.
     #[must_use]
     pub fn set_peers(&mut self, voters: &[Peer]) -> bool {
-        let Ok((Machine { meta: Some(meta), .. }, _)) = self.load() else { return true };
+        let Ok(Machine { meta: Some(meta), .. }) = self.load() else { return true };
         let listed = |node: u64| meta.peers.iter().find(|peer| peer.node == node);
         let votes = |node: u64| voters.iter().any(|voter| voter.node == node);
         let join = !votes(meta.node) || !FOUNDER_COUNTS.contains(&voters.len());
@@ -178,7 +178,7 @@ mod tests {
                 http: String::new(),
             };
             assert!(draft.set_peers(&Vec::from_iter(nodes.iter().map(peer))));
-            let meta = draft.load().unwrap().0.meta.unwrap();
+            let meta = draft.load().unwrap().meta.unwrap();
             (Vec::from_iter(meta.peers.iter().map(|peer| peer.node)), meta.join)
         };
         assert_eq!(after(&[1, 2, 3, 4]), (vec![1, 2, 3], false));

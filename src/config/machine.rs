@@ -20,12 +20,15 @@ use crate::types::NodeAddress;
 pub const MACHINE_FILE: &str = "/etc/pohmelfs/pohmelfs.toml";
 
 /// The servers of one machine.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Machine {
     /// The part `[meta]`.
     pub meta: Option<MetaConfig>,
     /// The part `[data]`.
     pub data: Option<DataConfig>,
+    /// The part `[fast]`: a second data server, which has the key of `[data]`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fast: Option<DataConfig>,
 }
 
 /// What the configurations of both kinds of server have in common.
@@ -57,18 +60,10 @@ impl Machine {
     /// # Errors
     /// The error has a line for each mistake.
     pub fn load(source: &Source) -> Result<Self, ConfigError> {
-        Self::load_with_fast(source).map(|(machine, _)| machine)
-    }
-
-    /// As [`Machine::load`], and also returns the data server of the part `[fast]`.
-    ///
-    /// # Errors
-    /// The error has a line for each mistake.
-    pub fn load_with_fast(source: &Source) -> Result<(Self, Option<DataConfig>), ConfigError> {
         Self::of(source, &PartedFile::read(source.file.as_deref())?)
     }
 
-    pub(super) fn of(source: &Source, file: &PartedFile) -> Result<(Self, Option<DataConfig>), ConfigError> {
+    pub(super) fn of(source: &Source, file: &PartedFile) -> Result<Self, ConfigError> {
         let meta = file
             .has(Part::Meta)
             .then(|| load(source, file, Part::Meta, &MetaConfig::example(), MetaConfig::check));
@@ -85,6 +80,7 @@ impl Machine {
         let machine = Self {
             meta: meta.and_then(|meta| found.note(meta)),
             data: data.and_then(|data| found.note(data)),
+            fast: None,
         };
         found.note(super::founding::Founding::of(file));
         machine.check_shared(&mut found);
@@ -95,13 +91,13 @@ impl Machine {
         if let Some(fast) = &fast {
             machine.check_beside(FAST, fast, &mut found);
         }
-        found.result().map(|()| (machine, fast))
+        found.result().map(|()| Self { fast, ..machine })
     }
 
     /// Adds a mistake to `found` for each id, name, port or directory that both servers would use.
     pub(super) fn check_shared(&self, found: &mut Mistakes) {
         if let Some(data) = &self.data {
-            Self { meta: self.meta.clone(), data: None }.check_beside(Part::Data.name(), data, found);
+            Self { meta: self.meta.clone(), ..Self::default() }.check_beside(Part::Data.name(), data, found);
         }
     }
 
@@ -141,13 +137,7 @@ impl Machine {
         }
     }
 
-    /// Its servers, and after them the data server `fast`.
-    #[must_use]
-    pub fn servers_with(&self, fast: Option<&DataConfig>) -> Vec<Server> {
-        self.servers().chain(Self { meta: None, data: fast.cloned() }.servers()).collect()
-    }
-
-    /// Its servers, the metadata server first.
+    /// Its servers, the metadata server first and that of `[fast]` last.
     pub fn servers(&self) -> impl Iterator<Item = Server> {
         let meta = self.meta.iter().map(|meta| Server {
             part: Part::Meta,
@@ -160,7 +150,7 @@ impl Machine {
             key_file: meta.key_file.clone(),
             allow_keyless: meta.allow_keyless,
         });
-        meta.chain(self.data.iter().map(|data| Server {
+        meta.chain(self.data.iter().chain(&self.fast).map(|data| Server {
             part: Part::Data,
             name: data.name.clone(),
             listen: data.listen.clone(),
@@ -177,7 +167,7 @@ impl Machine {
     #[must_use]
     pub fn with_key(mut self, file: &Path) -> Self {
         self.meta.iter_mut().for_each(|meta| meta.key_file = file.to_owned());
-        self.data.iter_mut().for_each(|data| data.key_file = file.to_owned());
+        self.data.iter_mut().chain(&mut self.fast).for_each(|data| data.key_file = file.to_owned());
         self
     }
 
@@ -190,12 +180,13 @@ impl Machine {
         }
     }
 
-    /// The text of a file that loads as this configuration.
+    /// The text of the parts `[meta]` and `[data]`.
     #[must_use]
     pub fn to_toml(&self, detail: Detail) -> String {
         let values = json!(self);
         let table = |part: Part| write::table(part.name(), &part.keys(), &values[part.name()], detail);
-        self.servers().map(|server| table(server.part)).collect()
+        let meta = self.meta.iter().map(|_| table(Part::Meta));
+        meta.chain(self.data.iter().map(|_| table(Part::Data))).collect()
     }
 }
 

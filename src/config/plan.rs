@@ -174,7 +174,7 @@ impl Plan {
             let data = self.data(node, ServerKind::Data.name(node), host, &peers);
             let mut found = Mistakes::default();
             data.check(&mut found);
-            let machine = Machine { meta, data: Some(data) };
+            let machine = Machine { meta, data: Some(data), fast: None };
             machine.check_shared(&mut found);
             found.result().map(|()| machine)
         };

@@ -93,7 +93,7 @@ impl SiteFlags {
         let mut sites = self.plan.clone();
         let mut found = Mistakes::default();
         for (node, &(host, place)) in ServerKind::Data.ids().map(NodeId).zip(&placed) {
-            let mut machine = Machine { meta: None, data: None };
+            let mut machine = Machine::default();
             if let Some(own) = peers.iter().find(|peer| peer.address == host.address(0)) {
                 let meta = machine.meta.insert(plan.meta(own, host, &peers));
                 meta.replicas = 2 * share;

@@ -377,8 +377,8 @@ mod tests {
     async fn two_servers_never_both_hand_a_block_over_to_each_other() {
         let place = tempfile::tempdir().unwrap();
         let mut fake = Fake::start(0xc1).await;
-        let one = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
-        let other = DataServer::start(config(102, place.path(), &[&fake.address])).await.unwrap();
+        let one = DataServer::start_plain(config(101, place.path(), &[&fake.address])).await.unwrap();
+        let other = DataServer::start_plain(config(102, place.path(), &[&fake.address])).await.unwrap();
         while [&one, &other].iter().any(|server| server.core().map().data.len() < 2) {
             fake.heartbeat().await;
         }

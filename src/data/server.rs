@@ -18,8 +18,8 @@ use super::{
     report, scrub, skipped_replicas,
 };
 use crate::config::{DataConfig, resources};
-use crate::net::{Key, KeyError, Limits, Server};
-use crate::runtime::disk::{Disk, RealDisk};
+use crate::net::{Key, Limits, Server};
+use crate::runtime::disk::Disk;
 use crate::runtime::{self, Tasks};
 use crate::types::NodeAddress;
 use crate::wire::status::StatusSource;
@@ -31,9 +31,6 @@ pub enum StartError {
     /// The server's directories cannot be used. The message names one of them and says what to do.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The server's key cannot be used.
-    #[error(transparent)]
-    Key(#[from] KeyError),
     /// The server cannot listen on its address.
     #[error("{reason}")]
     Listen {
@@ -55,50 +52,14 @@ impl DataServer {
     /// Opens the directories, listens, and begins to register. Returns once the server listens and serves the
     /// blocks it has, whether or not a metadata server can be reached.
     ///
+    /// `watchdog` is a program to run for each directory (`runtime::disk::Watchdog`). With watchdogs, the
+    /// server can end even while a directory does not answer.
+    ///
     /// # Errors
-    /// If the directories, the key or the address cannot be used. The message names the one that failed, and
+    /// If the directories or the address cannot be used. The message names the one that failed, and
     /// says what to do.
-    pub async fn start(config: DataConfig) -> Result<Self, StartError> {
-        Self::start_on(Arc::new(RealDisk), config).await
-    }
-
-    /// As [`DataServer::start`], with the directories on `disk`.
-    ///
-    /// # Errors
-    /// As [`DataServer::start`].
-    pub async fn start_on(disk: Arc<dyn Disk>, config: DataConfig) -> Result<Self, StartError> {
-        let key = Key::of_server(&config.key_file, config.allow_keyless)?;
-        Self::start_with(disk, config, key, None).await
-    }
-
-    /// As [`DataServer::start_on`], with `key` instead of the key that the configuration names.
-    ///
-    /// # Errors
-    /// As [`DataServer::start`].
-    pub async fn start_with_key(
-        disk: Arc<dyn Disk>,
-        config: DataConfig,
-        key: Option<Key>,
-    ) -> Result<Self, StartError> {
-        Self::start_with(disk, config, key, None).await
-    }
-
-    /// As [`DataServer::start_with_key`], but runs `program` as a watchdog for each directory
-    /// (`runtime::disk::Watchdog`). With watchdogs, the server can end even while a directory does not
-    /// answer.
-    ///
-    /// # Errors
-    /// As [`DataServer::start`].
-    pub async fn start_kept(
-        program: PathBuf,
-        config: DataConfig,
-        key: Option<Key>,
-    ) -> Result<Self, StartError> {
-        Self::start_with(Arc::new(RealDisk), config, key, Some(program)).await
-    }
-
     #[macros::boxed(Self)]
-    async fn start_with(
+    pub async fn start(
         disk: Arc<dyn Disk>,
         config: DataConfig,
         key: Option<Key>,

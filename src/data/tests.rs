@@ -14,17 +14,25 @@ use bytes::Bytes;
 
 use super::store::{BlockStore, Identity, StoreConfig};
 use super::testing::{Caller, Fake, block, config, damage, node};
-use super::{DataServer, catch_up, health_checks, reclaim, service};
-use crate::runtime::disk::MemoryDisk;
+use super::{DataServer, StartError, catch_up, health_checks, reclaim, service};
+use crate::config::DataConfig;
+use crate::runtime::disk::{MemoryDisk, RealDisk};
 use crate::types::{BlockId, ClusterId, NodeAddress, NodeId, NodeState, SessionId, Timestamp};
 use crate::wire::RpcError;
 use crate::wire::health::HealthCode;
 use crate::wire::message::{DataReply, DataRequest, Grace, Kept, ReplicaState};
 
+impl DataServer {
+    /// Starts on the disks of this machine, without a key or watchdogs.
+    pub(crate) async fn start_plain(config: DataConfig) -> Result<Self, StartError> {
+        Self::start(Arc::new(RealDisk), config, None, None).await
+    }
+}
+
 #[tokio::test]
 async fn a_data_server_serves_without_any_metadata_server() {
     let place = tempfile::tempdir().unwrap();
-    let server = DataServer::start(config(101, place.path(), &["127.0.0.1:1"])).await.unwrap();
+    let server = DataServer::start_plain(config(101, place.path(), &["127.0.0.1:1"])).await.unwrap();
     let caller = Caller::new(&server);
     let (one, data) = block(1, 200_000);
     assert_eq!(caller.put(one, &data).await.unwrap(), DataReply::Stored);
@@ -86,7 +94,7 @@ async fn a_data_server_registers_with_any_server_that_answers_and_keeps_its_clus
     let place = tempfile::tempdir().unwrap();
     let mut fake = Fake::start(0xc1).await;
     let config = config(101, place.path(), &["127.0.0.1:1", &fake.address]);
-    let server = DataServer::start(config.clone()).await.unwrap();
+    let server = DataServer::start_plain(config.clone()).await.unwrap();
     fake.heartbeat().await;
     let status = server.status_source().server().await;
     assert!(status.ready, "{}", status.reason);
@@ -103,13 +111,13 @@ async fn a_data_server_registers_with_any_server_that_answers_and_keeps_its_clus
     let other = Fake::start(0xc2).await;
     let mut moved = config.clone();
     moved.meta_servers = vec![other.address.clone()];
-    let server = DataServer::start(moved).await.unwrap();
+    let server = DataServer::start_plain(moved).await.unwrap();
     let reason = server.problem("c2").await;
     assert!(reason.contains("c1"), "{reason}");
     assert!(other.namespace.lock().map.data.is_empty());
     server.stop().await;
 
-    let server = DataServer::start(config).await.unwrap();
+    let server = DataServer::start_plain(config).await.unwrap();
     fake.heartbeat().await;
     server.stop().await;
     fake.tasks.stop().await;
@@ -124,7 +132,7 @@ async fn of_two_servers_with_one_id_only_the_last_to_register_is_active() {
     let place = tempfile::tempdir().unwrap();
     let mut fake = Fake::start(0xc1).await;
     let config = config(101, place.path(), &[&fake.address]);
-    let server = DataServer::start(config.clone()).await.unwrap();
+    let server = DataServer::start_plain(config.clone()).await.unwrap();
     fake.heartbeat().await;
     let namespace = fake.namespace.clone();
     let is_elsewhere = |state| {
@@ -149,7 +157,7 @@ async fn of_two_servers_with_one_id_only_the_last_to_register_is_active() {
     is_elsewhere(NodeState::Up);
     server.problem("elsewhere:7101").await;
     server.stop().await;
-    let server = DataServer::start(config).await.unwrap();
+    let server = DataServer::start_plain(config).await.unwrap();
     fake.heartbeat().await;
     server.caught_up().await;
     assert_eq!(address(), server.core().address);
@@ -166,11 +174,11 @@ async fn a_data_server_switches_to_the_cluster_restored_from_its_own() {
     let foreign = Fake::start(0xc3).await;
     let mut new = Fake::start(0xc2).await;
     new.namespace.lock().formerly.push(ClusterId(0xc1));
-    let first = DataServer::start(config(101, place.path(), &[&old.address])).await.unwrap();
+    let first = DataServer::start_plain(config(101, place.path(), &[&old.address])).await.unwrap();
     old.heartbeat().await;
     first.stop().await;
     let config = config(101, place.path(), &[&old.address, &foreign.address, &new.address]);
-    let server = DataServer::start(config.clone()).await.unwrap();
+    let server = DataServer::start_plain(config.clone()).await.unwrap();
     let cluster = || server.core().store.cluster();
     let (kept, data) = block(1, 100);
     let (gone, other) = block(2, 100);
@@ -210,7 +218,7 @@ async fn a_data_server_switches_to_the_cluster_restored_from_its_own() {
     new.tasks.stop().await;
     let mut moved = config.clone();
     moved.meta_servers = vec![foreign.address.clone(), sibling.address.clone()];
-    let server = DataServer::start(moved).await.unwrap();
+    let server = DataServer::start_plain(moved).await.unwrap();
     sibling.heartbeat().await;
     assert_eq!(server.core().store.cluster(), Some(ClusterId(0xc4)));
     server.stop().await;
@@ -219,12 +227,12 @@ async fn a_data_server_switches_to_the_cluster_restored_from_its_own() {
     let back = Fake::start(0xc1).await;
     let mut moved = config;
     moved.meta_servers = vec![back.address.clone()];
-    let server = DataServer::start(moved.clone()).await.unwrap();
+    let server = DataServer::start_plain(moved.clone()).await.unwrap();
     let reason = server.problem("c4").await;
     assert!(reason.contains("c1"), "{reason}");
     server.stop().await;
     moved.meta_servers.push(sibling.address.clone());
-    let server = DataServer::start(moved).await.unwrap();
+    let server = DataServer::start_plain(moved).await.unwrap();
     sibling.heartbeat().await;
     assert!(back.namespace.lock().map.data.is_empty());
     server.stop().await;
@@ -237,7 +245,7 @@ async fn a_data_server_switches_to_the_cluster_restored_from_its_own() {
 async fn only_unreferenced_blocks_are_deleted() {
     let place = tempfile::tempdir().unwrap();
     let mut fake = Fake::start(0xc1).await;
-    let server = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
+    let server = DataServer::start_plain(config(101, place.path(), &[&fake.address])).await.unwrap();
     let caller = Caller::new(&server);
     let id = |index| block(index, 1).0.id;
     {
@@ -293,7 +301,7 @@ async fn blocks_kept_for_the_grace_period_after_a_restore_are_counted() {
     let place = tempfile::tempdir().unwrap();
     let mut fake = Fake::start(0xc1).await;
     let grace = |below| Grace { below: SessionId(below), until: Timestamp(i64::MAX) };
-    let server = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
+    let server = DataServer::start_plain(config(101, place.path(), &[&fake.address])).await.unwrap();
     fake.heartbeat().await;
     let caller = Caller::new(&server);
     for index in 0..3 {
@@ -322,7 +330,7 @@ async fn blocks_kept_for_the_grace_period_after_a_restore_are_counted() {
 async fn a_sweep_stops_if_its_question_about_the_grace_period_is_refused() {
     let place = tempfile::tempdir().unwrap();
     let mut fake = Fake::start(0xc1).await;
-    let server = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
+    let server = DataServer::start_plain(config(101, place.path(), &[&fake.address])).await.unwrap();
     fake.heartbeat().await;
     let (garbage, data) = block(0, 1000);
     fake.namespace.lock().pending.insert(garbage.id);
@@ -342,7 +350,7 @@ async fn a_sweep_stops_if_its_question_about_the_grace_period_is_refused() {
 async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
     let place = tempfile::tempdir().unwrap();
     let mut fake = Fake::start(0xc1).await;
-    let first = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
+    let first = DataServer::start_plain(config(101, place.path(), &[&fake.address])).await.unwrap();
     fake.heartbeat().await;
     let caller = Caller::new(&first);
     let blocks: Vec<_> = (0..5).map(|index| block(index, 70_000)).collect();
@@ -352,7 +360,7 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
     }
     // A second member joins the group with empty directories.
     let second_config = config(102, place.path(), &[&fake.address]);
-    let second = DataServer::start(second_config.clone()).await.unwrap();
+    let second = DataServer::start_plain(second_config.clone()).await.unwrap();
     second.registered().await;
     let pass = catch_up::pass(second.core()).await.unwrap();
     assert_eq!((pass.compared, pass.failed), (5, 0));
@@ -438,8 +446,8 @@ fn replicas_on_a_disk_that_takes_no_writes_count_as_corrupt_but_stay_readable() 
 async fn a_server_that_was_away_catches_up_by_itself() {
     let place = tempfile::tempdir().unwrap();
     let fake = Fake::start(0xc1).await;
-    let first = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
-    let second = DataServer::start(config(102, place.path(), &[&fake.address])).await.unwrap();
+    let first = DataServer::start_plain(config(101, place.path(), &[&fake.address])).await.unwrap();
+    let second = DataServer::start_plain(config(102, place.path(), &[&fake.address])).await.unwrap();
     first.caught_up().await;
     second.caught_up().await;
     let status = first.status_source().server().await.data.unwrap();
@@ -464,8 +472,8 @@ async fn a_server_that_was_away_catches_up_by_itself() {
 async fn blocks_that_a_check_finds_missing_are_fetched() {
     let place = tempfile::tempdir().unwrap();
     let fake = Fake::start(0xc1).await;
-    let first = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
-    let second = DataServer::start(config(102, place.path(), &[&fake.address])).await.unwrap();
+    let first = DataServer::start_plain(config(101, place.path(), &[&fake.address])).await.unwrap();
+    let second = DataServer::start_plain(config(102, place.path(), &[&fake.address])).await.unwrap();
     first.caught_up().await;
     second.caught_up().await;
     let (left_behind, data) = block(1, 1000);
@@ -487,8 +495,8 @@ async fn blocks_that_a_check_finds_missing_are_fetched() {
 async fn an_unreachable_data_server_is_reported_by_the_others() {
     let place = tempfile::tempdir().unwrap();
     let mut fake = Fake::start(0xc1).await;
-    let first = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
-    let second = DataServer::start(config(102, place.path(), &[&fake.address])).await.unwrap();
+    let first = DataServer::start_plain(config(101, place.path(), &[&fake.address])).await.unwrap();
+    let second = DataServer::start_plain(config(102, place.path(), &[&fake.address])).await.unwrap();
     first.caught_up().await;
     second.caught_up().await;
     let mut failures = std::collections::BTreeMap::new();
@@ -522,8 +530,7 @@ async fn empty_directories_succeed_a_removed_server_and_others_keep_their_id() {
     let wipe = || std::fs::remove_dir_all(&config.directories[0]).unwrap();
     for own in [101, 1101] {
         assert_eq!(id().await, own);
-        let start =
-            async || DataServer::start(crate::config::DataConfig { node: own, ..config.clone() }).await;
+        let start = async || DataServer::start_plain(DataConfig { node: own, ..config.clone() }).await;
         let server = start().await.unwrap();
         fake.heartbeat().await;
         server.stop().await;

@@ -26,7 +26,7 @@ use super::updates::proposer::Proposer;
 use super::{Machine, StoreError, disk_parts};
 use crate::config::{MetaConfig, resources};
 use crate::net::{Key, Limits, Server, try_listen};
-use crate::runtime::disk::{Disk, RealDisk};
+use crate::runtime::disk::Disk;
 use crate::runtime::{self, Failures, Tasks};
 use crate::types::{ClusterId, Layout, Level, LogIndex, MetaNode, NodeAddress, NodeId};
 use crate::wire::status::{MetaStatus, ServerStatus, StatusSource};
@@ -50,41 +50,12 @@ pub struct MetaServer {
 
 impl MetaServer {
     /// Opens the directory, listens, and joins or founds the cluster. Returns once it listens; the status
-    /// says when the server is ready.
+    /// says when the server is ready. `voters` is what [`MetaServer::voters`] has returned in an earlier run.
     ///
     /// # Errors
     /// When the directory or the address cannot be used. The error message says which of them, and what to
     /// do.
-    pub async fn start(config: MetaConfig) -> Result<Self, StoreError> {
-        Self::start_on(Arc::new(RealDisk), config).await
-    }
-
-    /// As [`MetaServer::start`], with the directory on `disk`.
-    ///
-    /// # Errors
-    /// As [`MetaServer::start`].
-    pub async fn start_on(disk: Arc<dyn Disk>, config: MetaConfig) -> Result<Self, StoreError> {
-        let key = Key::of_server(&config.key_file, config.allow_keyless);
-        Self::start_with_key(disk, config, key.map_err(|e| StoreError::new("starting", e))?).await
-    }
-
-    /// As [`MetaServer::start_on`], with `key` instead of the key that the configuration names.
-    ///
-    /// # Errors
-    /// As [`MetaServer::start`].
-    pub async fn start_with_key(
-        disk: Arc<dyn Disk>,
-        config: MetaConfig,
-        key: Option<Key>,
-    ) -> Result<Self, StoreError> {
-        Self::start_remembering(disk, config, key, BTreeMap::new()).await
-    }
-
-    /// As [`MetaServer::start_with_key`], with what [`MetaServer::voters`] has returned in an earlier run.
-    ///
-    /// # Errors
-    /// As [`MetaServer::start`].
-    pub async fn start_remembering(
+    pub async fn start(
         disk: Arc<dyn Disk>,
         mut config: MetaConfig,
         key: Option<Key>,

@@ -40,6 +40,18 @@ pub struct MountOptions {
     /// others, the values of the first mount apply. `pagecache` is on if it is in this list, and so is
     /// a value of `fence`.
     pub asked: Vec<&'static str>,
+    /// The mount shows this snapshot of its `subdir`, read-only.
+    pub snapshot: Option<String>,
+    /// See `Client::read_from`.
+    pub read_from: Option<String>,
+    /// See `Client::set_site`.
+    pub site: Option<String>,
+    /// The directories of `-o notify`, relative to the root of the mount.
+    pub notify: Vec<PathBuf>,
+    /// The directories of `-o pagecache=DIR`, likewise. Empty if the option covers the whole mount.
+    pub page_cache: Vec<PathBuf>,
+    /// See `ClientOptions::session_ttl`.
+    pub session_ttl: Option<Duration>,
     /// Options of the transport.
     pub fuse: fuse::Options,
 }

@@ -73,32 +73,13 @@ fn not_connected(error: &ClientError) -> String {
 }
 
 /// What was on the directory before this program.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub enum Predecessor {
-    #[default]
     None,
     /// A program that hands its mount over.
     Running(IpcStream),
     /// A mount whose program has died, and its supervisor.
     Dead(Served, IpcStream),
-}
-
-/// What a start needs besides the [`MountOptions`].
-#[derive(Debug, Default)]
-pub struct Extras {
-    pub predecessor: Predecessor,
-    /// The mount shows this snapshot of its `subdir`, read-only.
-    pub snapshot: Option<String>,
-    /// See [`Client::read_from`].
-    pub read_from: Option<String>,
-    /// See [`Client::set_site`].
-    pub site: Option<String>,
-    /// The directories of `-o notify`, relative to the root of the mount.
-    pub notify: Vec<PathBuf>,
-    /// The directories of `-o pagecache=DIR`, likewise. Empty if the option covers the whole mount.
-    pub page_cache: Vec<PathBuf>,
-    /// See [`ClientOptions::session_ttl`].
-    pub session_ttl: Option<Duration>,
 }
 
 /// A mount.
@@ -125,20 +106,19 @@ impl Service {
     ///
     /// # Errors
     /// [`StartError`] says what is wrong and what to do. Nothing is mounted then.
-    pub async fn start(dir: &Path, options: MountOptions) -> Result<Self, StartError> {
-        Self::start_with(dir, options, Extras::default()).await
-    }
-
-    /// Like [`Service::start`], with all that the command line offers.
     #[macros::boxed(Self)]
-    pub async fn start_with(dir: &Path, options: MountOptions, extras: Extras) -> Result<Self, StartError> {
+    pub async fn start(
+        dir: &Path,
+        options: MountOptions,
+        predecessor: Predecessor,
+    ) -> Result<Self, StartError> {
         let memory = options.memory_max;
         let client_options = ClientOptions {
             label: format!("{}{} on {}", Flush::MOUNT, dir.display(), options.host),
             cred: Cred::root(),
             call_timeout: options.timeout,
             connect_timeout: options.connect_timeout,
-            session_ttl: extras.session_ttl.unwrap_or(ClientOptions::default().session_ttl),
+            session_ttl: options.session_ttl.unwrap_or(ClientOptions::default().session_ttl),
             channel_count: 2,
             // Half of the memory is for blocks in flight and dirty bytes, the other half for read-ahead
             // and the cache.
@@ -154,12 +134,11 @@ impl Service {
                 .map_err(StartError::Cluster)?;
         client.let_blocks_in_flight_grow();
         let mut options = within_key(&client, options);
-        let snapshot = extras.snapshot.as_deref();
-        options.separate |= snapshot.is_some();
-        let checked = client.read_from(extras.read_from.as_deref());
-        let checked = checked.and(extras.site.as_deref().map_or(Ok(()), |site| client.set_site(site)));
-        if let Err(error) = checked.and_then(|()| has_ttl(&client, extras.session_ttl)) {
-            if matches!(extras.predecessor, Predecessor::None) {
+        options.separate |= options.snapshot.is_some();
+        let checked = client.read_from(options.read_from.as_deref());
+        let checked = checked.and(options.site.as_deref().map_or(Ok(()), |site| client.set_site(site)));
+        if let Err(error) = checked.and_then(|()| has_ttl(&client, options.session_ttl)) {
+            if matches!(predecessor, Predecessor::None) {
                 client.close().await;
                 return Err(StartError::Cluster(error));
             }
@@ -168,26 +147,23 @@ impl Service {
         }
         client.keep_files().await;
         client.claim_locks_after(LOCK_STREAK);
-        let mut started = match extras.predecessor {
+        let given = [("read_from", options.read_from.is_some()), ("site", options.site.is_some())];
+        let mut started = match predecessor {
             Predecessor::None => {
-                let notify = notify::paths(&options.subdir, &extras.notify);
-                match Box::pin(page_cache::find(&client, &options.subdir, &extras.page_cache)).await {
-                    Ok(cached) => {
-                        Self::mount(&client, dir, &options, snapshot, &notify, cached.as_ref(), false).await
-                    }
+                let notify = notify::paths(&options.subdir, &options.notify);
+                match Box::pin(page_cache::find(&client, &options.subdir, &options.page_cache)).await {
+                    Ok(cached) => Self::mount(&client, dir, &options, &notify, cached.as_ref(), false).await,
                     Err(error) => Err(StartError::Subdir(error)),
                 }
             }
             Predecessor::Running(link) => Box::pin(Self::take_over(&client, options, &link)).await,
             Predecessor::Dead(dead, link) => {
-                let own = (dir, &extras.notify[..], &extras.page_cache[..]);
-                Box::pin(Self::recover(&client, &options, snapshot, own, &dead, link)).await
+                Box::pin(Self::recover(&client, &options, dir, &dead, link)).await
             }
         };
         if let Ok(Self { behind: Behind::Other(joined), warnings, .. }) = &mut started {
             let with = joined.with.display();
-            let given = [("read_from", &extras.read_from), ("site", &extras.site)];
-            for (name, _) in given.into_iter().filter(|(_, value)| value.is_some()) {
+            for (name, _) in given.into_iter().filter(|(_, is_given)| *is_given) {
                 let warning =
                     format!("-o {name} has no effect: this mount shares its filesystem with {with}");
                 logs::warn!("{warning}");
@@ -215,12 +191,11 @@ impl Service {
         client: &Client,
         dir: &Path,
         options: &MountOptions,
-        snapshot: Option<&str>,
         notify: &[PathBuf],
         cached: Option<&PageCacheDirs>,
         is_dead: bool,
     ) -> Result<Self, StartError> {
-        if let Some(name) = snapshot {
+        if let Some(name) = &options.snapshot {
             return Box::pin(Self::mount_snapshot(client, dir, options.clone(), name, is_dead)).await;
         }
         let resolved = client.resolve(&options.subdir, true).await.map_err(StartError::Subdir)?;
@@ -607,9 +582,7 @@ impl Server {
             since: runtime::now(),
         };
         match StatusSocket::listen(&mounted) {
-            Ok(socket) => {
-                tasks.spawn("mount-status", socket.serve_reports(move || status.report(), tasks.stopping()))
-            }
+            Ok(socket) => tasks.spawn("mount-status", socket.serve(move || status.now(), tasks.stopping())),
             Err(error) => {
                 logs::warn!(%error, "cannot open the status socket: `pohmelfs stats` will not work")
             }

@@ -41,21 +41,6 @@ pub struct OpStatus {
     pub p99_us: u64,
 }
 
-/// The whole document that a mount sends.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct MountReport {
-    #[serde(flatten)]
-    pub status: MountStatus,
-    /// The fences that stand. They have no paths, because any user may read them.
-    #[serde(default)]
-    pub fences: Vec<FencedLock>,
-    /// The rates to which the key of the mount is limited.
-    pub limit_bytes_per_second: Option<u64>,
-    /// See `limit_bytes_per_second`.
-    pub limit_requests_per_second: Option<u64>,
-}
-
 /// The status of a mount. Commands read that of any release, so a missing field has its default.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -140,6 +125,12 @@ pub struct MountStatus {
     pub resident_bytes: u64,
     /// The operations that occurred, the most frequent first.
     pub ops: Vec<OpStatus>,
+    /// The fences that stand. They have no paths, because any user may read them.
+    pub fences: Vec<FencedLock>,
+    /// The rates to which the key of the mount is limited.
+    pub limit_bytes_per_second: Option<u64>,
+    /// See `limit_bytes_per_second`.
+    pub limit_requests_per_second: Option<u64>,
 }
 
 /// The directory for the sockets of a user's mounts. Other users also look there for the sockets of that
@@ -179,11 +170,7 @@ impl StatusSocket {
     }
 
     /// Answers requests until the stop signal.
-    pub async fn serve(self, status: impl Fn() -> MountStatus + Send, stop: StopSignal) {
-        self.serve_reports(move || MountReport { status: status(), ..MountReport::default() }, stop).await;
-    }
-
-    pub(crate) async fn serve_reports(self, status: impl Fn() -> MountReport + Send, stop: StopSignal) {
+    pub(crate) async fn serve(self, status: impl Fn() -> MountStatus + Send, stop: StopSignal) {
         loop {
             let mut stream = tokio::select! {
                 () = stop.stopped() => return,
@@ -220,15 +207,6 @@ pub async fn closed(stream: std::os::unix::net::UnixStream) -> std::io::Result<(
 /// A text that says what is wrong and what to do.
 #[macros::boxed]
 pub async fn ask(mounted: &MountEntry) -> Result<MountStatus, String> {
-    report(mounted).await.map(|report| report.status)
-}
-
-/// As [`ask`], for the whole document.
-///
-/// # Errors
-/// A text that says what is wrong and what to do.
-#[macros::boxed]
-pub async fn report(mounted: &MountEntry) -> Result<MountReport, String> {
     let dir = mounted.dir.display();
     let path = socket_of(mounted);
     let silent =

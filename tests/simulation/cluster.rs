@@ -360,7 +360,7 @@ pub fn meta_addresses() -> Vec<NodeAddress> {
 
 /// An operator who knows these addresses.
 pub fn operator_at(addresses: &[NodeAddress]) -> Operator {
-    Operator::with_key(addresses, keys::of(KeyRole::Admin))
+    Operator::new(addresses, keys::of(KeyRole::Admin))
 }
 
 fn ip_of(host: usize) -> String {
@@ -425,17 +425,18 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
             let stop = shared.stop_of(host);
             let has_other_timers =
                 config.timers.election_ms_min != MetaConfig::example().timers.election_ms_min;
-            let error = match MetaServer::start_with_key(disk, config, keys::of(KeyRole::Server)).await {
-                Ok(server) => {
-                    effects::note_if(has_other_timers, Feature::UnequalTimers);
-                    shared.sources.lock().insert(host, server.status_source());
-                    tokio::select! {
-                        error = server.failed() => error,
-                        () = stop.notified() => return server.stop().await,
+            let error =
+                match MetaServer::start(disk, config, keys::of(KeyRole::Server), BTreeMap::new()).await {
+                    Ok(server) => {
+                        effects::note_if(has_other_timers, Feature::UnequalTimers);
+                        shared.sources.lock().insert(host, server.status_source());
+                        tokio::select! {
+                            error = server.failed() => error,
+                            () = stop.notified() => return server.stop().await,
+                        }
                     }
-                }
-                Err(error) => error,
-            };
+                    Err(error) => error,
+                };
             shared.gave_up.lock().push((name, error.to_string()));
         })
     })
@@ -464,7 +465,7 @@ fn data_program(i: usize, host: HostId, shared: Shared) -> Program {
         Box::pin(async move {
             let name = config.name.clone();
             let stop = shared.stop_of(host);
-            match DataServer::start_with_key(disk, config, keys::of(KeyRole::Server)).await {
+            match DataServer::start(disk, config, keys::of(KeyRole::Server), None).await {
                 Ok(server) => {
                     stop.notified().await;
                     server.stop().await;

@@ -79,7 +79,7 @@ impl Stage {
         edit(&mut config);
         let name = config.name.clone();
         let program: Program = Box::new(move |disk| {
-            let starting = DataServer::start_with_key(disk, config.clone(), keys::of(KeyRole::Server));
+            let starting = DataServer::start(disk, config.clone(), keys::of(KeyRole::Server), None);
             let started = started.clone();
             Box::pin(async move {
                 let server = starting.await.unwrap();

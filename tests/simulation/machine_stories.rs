@@ -190,7 +190,7 @@ fn a_newcomer_with_a_used_id_stays_out_even_while_the_holder_reboots() {
         ..DataConfig::example()
     };
     let program: Program = Box::new(move |disk| {
-        let starting = DataServer::start_with_key(disk, config.clone(), None);
+        let starting = DataServer::start(disk, config.clone(), None, None);
         Box::pin(async move {
             let _server = starting.await.unwrap();
             std::future::pending::<()>().await;

@@ -35,7 +35,7 @@ pub(super) fn data_server(stage: &Stage, number: u64) -> Host {
     let program: Program = Box::new(move |disk| {
         let config = config.clone();
         Box::pin(async move {
-            let _running = DataServer::start_with_key(disk, config, None).await.unwrap();
+            let _running = DataServer::start(disk, config, None, None).await.unwrap();
             std::future::pending().await
         })
     });

@@ -75,7 +75,8 @@ fn program(index: usize, server: Arc<Mutex<Server>>) -> Program {
         config.timers.election_ms_max = server.lock().election_ms_max;
         (server.lock().edit)(&mut config);
         Box::pin(async move {
-            let running = MetaServer::start_with_key(disk, config, keys::of(KeyRole::Server)).await.unwrap();
+            let running =
+                MetaServer::start(disk, config, keys::of(KeyRole::Server), BTreeMap::new()).await.unwrap();
             let running = if server.lock().keeps_history { running.with_history() } else { running };
             server.lock().source = Some(running.status_source());
             panic!("{}", running.failed().await);

@@ -51,19 +51,13 @@ pub struct Operator {
 impl Operator {
     /// Connects to these metadata servers, and finds the others through them. Call it inside a runtime.
     #[must_use]
-    pub fn new(servers: &[NodeAddress]) -> Self {
-        Self::with_key(servers, None)
-    }
-
-    /// As [`Operator::new`], with an admin's key.
-    #[must_use]
-    pub fn with_key(servers: &[NodeAddress], key: Option<Key>) -> Self {
+    pub fn new(servers: &[NodeAddress], key: Option<Key>) -> Self {
         Self { channels: status::channels(servers, key.as_ref()), key }
     }
 
     /// As [`Operator::new`], with the servers and the key that the command line names.
     pub(in crate::cli) fn of(global: &Global) -> Result<Self, Failure> {
-        Ok(Self::with_key(&global.servers()?, global.key()?))
+        Ok(Self::new(&global.servers()?, global.key()?))
     }
 
     /// Adds a waiting server as a learner. If `promote` gives a duration, waits at most that long for the

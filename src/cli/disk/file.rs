@@ -50,10 +50,10 @@ impl ConfigFile {
     }
 
     fn servers(path: &Path, set: &[(String, String)]) -> Result<Vec<Self>, Failure> {
-        let (machine, fast) = files::load_with_fast(path, set)?;
-        let servers = machine.servers_with(fast.as_ref());
+        let machine = files::load(path, set)?;
+        let servers = Vec::from_iter(machine.servers());
         let meta = machine.meta;
-        let parts = [("data", machine.data), ("fast", fast)].into_iter();
+        let parts = [("data", machine.data), ("fast", machine.fast)].into_iter();
         Ok(parts
             .filter_map(|(part, config)| {
                 Some(Self {

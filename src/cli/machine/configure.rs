@@ -13,7 +13,7 @@ use super::service::FileArgs;
 use super::{files, gateway};
 use crate::cli::keys::own::of_server;
 use crate::cli::{Failure, Global, logging, text};
-use crate::config::{DataConfig, Detail, Machine, Plan, STATE_DIRECTORY, fast};
+use crate::config::{Detail, Machine, Plan, STATE_DIRECTORY, fast};
 
 const EXAMPLE_HEADER: &str = "\
 # A cluster of one machine, which only that machine reaches:
@@ -71,14 +71,10 @@ pub(in crate::cli) fn run(global: &Global, args: &ConfigArgs) -> Result<ExitCode
             EXAMPLE_HEADER.to_owned() + &plan.machines().map_err(Failure::new)?[0].to_toml(Detail::Explained)
         }
         Command::Check { file, source, json } => {
-            let (machine, fast) =
-                files::load_with_fast(file.as_ref().unwrap_or(&source.config), &source.set)?;
-            check_keys(&machine)?;
+            let machine = files::load(file.as_ref().unwrap_or(&source.config), &source.set)?;
+            check_keys(&Machine { fast: None, ..machine.clone() })?;
             let mut values = json!(machine);
-            let mut text = understood(&machine, fast.as_ref());
-            if let Some(fast) = fast {
-                values["fast"] = json!(fast);
-            }
+            let mut text = understood(&machine);
             if let Some(settings) = gateway::settings(file.as_ref().unwrap_or(&source.config), &source.set)? {
                 let lines = String::from_iter(
                     settings.iter().map(|(key, value)| format!("{key} = {}\n", json!(value))),
@@ -90,8 +86,8 @@ pub(in crate::cli) fn run(global: &Global, args: &ConfigArgs) -> Result<ExitCode
         }
         Command::Directories(source) => {
             let mut lines = String::new();
-            let (machine, fast) = files::load_with_fast(&source.config, &source.set)?;
-            for server in machine.servers_with(fast.as_ref()) {
+            let machine = files::load(&source.config, &source.set)?;
+            for server in machine.servers() {
                 lines.extend(
                     server
                         .directories
@@ -123,10 +119,10 @@ fn check_keys(machine: &Machine) -> Result<(), Failure> {
 
 /// The text of `config check`: every key of the configuration with its value, then the verdict. The verdict
 /// comes last, so that it stays on the screen.
-fn understood(machine: &Machine, fast: Option<&DataConfig>) -> String {
-    let keys = machine.to_toml(Detail::All) + &fast.map(fast::to_toml).unwrap_or_default();
+fn understood(machine: &Machine) -> String {
+    let keys = machine.to_toml(Detail::All) + &machine.fast.as_ref().map(fast::to_toml).unwrap_or_default();
     let mut text = format!("{}\n# The configuration is fine. It runs:\n", keys.trim_start());
-    for server in machine.servers_with(fast) {
+    for server in machine.servers() {
         text += &format!("#   the {} {}, reached at {}\n", server.part.title(), server.name, server.address);
     }
     text

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use crate::cli::Failure;
 use crate::config::draft::Draft;
-use crate::config::{DataConfig, Detail, Founding, MACHINE_FILE, Machine, Source};
+use crate::config::{Detail, Founding, MACHINE_FILE, Machine, Source};
 use crate::types::NodeAddress;
 
 pub(super) const HEADER: &str = "\
@@ -19,20 +19,12 @@ pub(super) const HEADER: &str = "\
 
 /// Loads a configuration file. The environment variables of this process and the `--set` flags in `set`
 /// override its values.
-pub(super) fn load(file: &Path, set: &[(String, String)]) -> Result<Machine, Failure> {
-    load_with_fast(file, set).map(|(machine, _)| machine)
-}
-
-/// As [`load`], and also returns the data server of the fast disks.
-pub(in crate::cli) fn load_with_fast(
-    file: &Path,
-    set: &[(String, String)],
-) -> Result<(Machine, Option<DataConfig>), Failure> {
+pub(in crate::cli) fn load(file: &Path, set: &[(String, String)]) -> Result<Machine, Failure> {
     let name = file.display();
     if matches!(file.try_exists(), Ok(false)) {
         return Err(Failure::usage(format!("{name} does not exist: `pohmelfs init` writes a configuration")));
     }
-    Machine::load_with_fast(&Source { flags: set.to_vec(), ..Source::file_and_env(file) }).map_err(|error| {
+    Machine::load(&Source { flags: set.to_vec(), ..Source::file_and_env(file) }).map_err(|error| {
         let text = error.to_string();
         let prefix = format!("{name}: ");
         if !file.is_file() || std::fs::File::open(file).is_err() {
@@ -67,11 +59,8 @@ fn require_same(file: &Path, machine: &Machine, founding: &Founding) -> Result<(
     let loaded = machine.clone().with_key(&key.map(|key| file.with_file_name(key)).unwrap_or_default());
     let source = Source { file: Some(file.to_owned()), ..Source::default() };
     // The files of older releases lack `pack_after`, and stay without it.
-    let is_same = |mut there: Founding| {
-        there.pack_after = founding.pack_after;
-        there == *founding
-    };
-    match Machine::load(&source) {
+    let is_same = |there| Founding { pack_after: founding.pack_after, ..there } == *founding;
+    match Machine::load(&source).map(|there| Machine { fast: None, ..there }) {
         Ok(there) if there == loaded && Founding::load(&source).is_ok_and(is_same) => Ok(()),
         _ => Err(Failure::new(format!(
             "{} exists with other contents: edit it, or move it away; nothing was changed",

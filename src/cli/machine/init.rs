@@ -104,11 +104,7 @@ impl InitArgs {
     }
 
     fn founding(&self, sites: Option<SitePlan>) -> Founding {
-        let mut founding = Founding::default();
-        founding.sites = sites;
-        founding.trash = self.trash;
-        founding.pack_after = Some(PACK_AFTER);
-        founding
+        Founding { sites, trash: self.trash, pack_after: Some(PACK_AFTER), node_step: None }
     }
 
     fn names_only_fast_disks(&self) -> bool {

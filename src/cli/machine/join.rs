@@ -81,12 +81,12 @@ impl Join<'_> {
         let given_key = global.key_file.as_deref();
         let (host, mut draft) = self.open(given_key).await?;
         let had = match draft.stored {
-            Some(_) => draft.load().map_err(Failure::usage)?.0,
-            None => Machine { meta: None, data: None },
+            Some(_) => draft.load().map_err(Failure::usage)?,
+            None => Machine::default(),
         };
         let (key_now, key_later) = self.key_files(given_key, &had)?;
         let seeds = Vec::from_iter(self.args.join.iter().map(|seed| seed.address_of(ServerKind::Meta)));
-        let mut operator = Operator::with_key(&seeds, of_server(&key_now, false)?);
+        let mut operator = Operator::new(&seeds, of_server(&key_now, false)?);
         let (status, sites) = survey(&mut operator).await?;
         let mut cluster = Cluster { operator, status: &status, sites, host: &host, plan: &self.plan };
         cluster.check_host()?;
@@ -99,7 +99,7 @@ impl Join<'_> {
         self.check_flags(&roles, &had, &draft.path)?;
         cluster.check_file(&had, adds_meta, &draft.path).await?;
 
-        let mut new = Machine { meta: None, data: None };
+        let mut new = Machine::default();
         if had.data.is_none() {
             new.data = self.new_data(&mut cluster, &roles, old.as_ref()).await?;
         }
@@ -110,8 +110,8 @@ impl Join<'_> {
         set_voters(&mut draft, &voters(&status));
         cluster.set_fast(&mut draft, roles.fast_disks)?;
 
-        let (machine, fast) = draft.load().map_err(Failure::usage)?;
-        let data = Vec::from_iter(machine.data.iter().chain(&fast));
+        let machine = draft.load().map_err(Failure::usage)?;
+        let data = Vec::from_iter(machine.data.iter().chain(&machine.fast));
         self.check_tiers(&cluster, &data, old.as_ref())?;
         let meta = if adds_meta { machine.meta.as_ref() } else { None };
         cluster.place(place, machine.meta.as_ref(), &data).await?;
@@ -283,7 +283,7 @@ impl Join<'_> {
         systemd::require_disks(disks.map(PathBuf::as_path))?;
         let draft = open(Path::new(MACHINE_FILE))?;
         if draft.stored.is_some() && self.this.is_none() {
-            let Machine { meta, data } = files::load(&draft.path, &[])?;
+            let Machine { meta, data, .. } = files::load(&draft.path, &[])?;
             let of_data = data.and_then(|data| Host::of(ServerKind::Data, &data.address()));
             if let Some(host) = of_data.or_else(|| Host::of(ServerKind::Meta, &meta?.address())) {
                 return Ok((host, draft));
@@ -496,7 +496,7 @@ impl Cluster<'_> {
 
     /// Takes a removed server of fast disks out of `draft`, and adds one on `fast_disks`.
     fn set_fast(&self, draft: &mut Draft, fast_disks: &[PathBuf]) -> Result<(), Failure> {
-        let (_, fast) = draft.load().map_err(Failure::usage)?;
+        let fast = draft.load().map_err(Failure::usage)?.fast;
         let is_removed = |node| self.status.data.iter().any(|d| d.node == node && d.is_removed());
         if let Some(fast) = fast.filter(|fast| is_removed(fast.node_id())) {
             text::note(&format!("{} was removed from the cluster, so its part [fast] goes too\n", fast.name));
@@ -566,7 +566,7 @@ impl Cluster<'_> {
     async fn await_member(&mut self, data: &DataConfig) -> Result<(), Failure> {
         let began = runtime::now();
         let name = &data.name;
-        let mut untold = Machine { meta: None, data: Some(data.clone()) }.servers().next();
+        let mut untold = Machine { data: Some(data.clone()), ..Machine::default() }.servers().next();
         while began.elapsed() < REGISTER_MAX {
             // The metadata server of this machine may be restarting.
             let members = self.operator.look().await.map(|status| status.data).unwrap_or_default();

@@ -50,20 +50,17 @@ pub(super) struct FileArgs {
 pub(in crate::cli) fn run(global: &Global, args: &ServiceArgs) -> Result<ExitCode, Failure> {
     logging::start(global, "info").map_err(Failure::usage)?;
     let FileArgs { config, set } = &args.source;
-    let (machine, fast) = files::load_with_fast(config, set)?;
+    let machine = files::load(config, set)?;
     if !config.is_file() {
         return Err(Failure::usage(format!(
             "{} must be a regular file: each server reads it at its start",
             config.display()
         )));
     }
-    let mut processes: Vec<ServerProcess> = machine
-        .servers_with(fast.as_ref())
-        .into_iter()
-        .map(|server| ServerProcess::new(global, server, config))
-        .collect();
+    let mut processes: Vec<ServerProcess> =
+        machine.servers().map(|server| ServerProcess::new(global, server, config)).collect();
     if let Some(process) = processes.last_mut()
-        && fast.is_some()
+        && machine.fast.is_some()
     {
         process.command.arg(FAST_FLAG);
     }

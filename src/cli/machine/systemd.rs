@@ -71,14 +71,14 @@ pub(super) fn require_disks<'d>(disks: impl IntoIterator<Item = &'d Path>) -> Re
 /// Installs `draft` as the configuration of this machine, and starts the service. Returns a line about the
 /// state of each server. With `may_share`, new directories for blocks may be on the root filesystem.
 pub(super) async fn start(draft: &Draft, key: Option<Vec<u8>>, may_share: bool) -> Result<String, Failure> {
-    let (machine, fast) = draft.load().map_err(Failure::usage)?;
+    let machine = draft.load().map_err(Failure::usage)?;
     let file = &draft.path;
     let is_new = draft.stored.is_none();
-    let servers = machine.servers_with(fast.as_ref());
+    let servers = Vec::from_iter(machine.servers());
     let user =
         uzers::get_user_by_name(USER).ok_or_else(|| Failure::new(format!("there is no user {USER}")))?;
     let had = stored_data_servers(draft)?;
-    let all = Vec::from_iter(machine.data.iter().chain(&fast));
+    let all = Vec::from_iter(machine.data.iter().chain(&machine.fast));
     let mut directories = Vec::new();
     let mut all_run = had.len() == all.len();
     for server in &servers {
@@ -122,8 +122,8 @@ pub(super) async fn start(draft: &Draft, key: Option<Vec<u8>>, may_share: bool) 
 /// The data servers of the file before its change.
 fn stored_data_servers(draft: &Draft) -> Result<Vec<DataConfig>, Failure> {
     let Some(text) = draft.stored.clone() else { return Ok(Vec::new()) };
-    let (machine, fast) = Draft { text, ..draft.clone() }.load().map_err(Failure::usage)?;
-    Ok(machine.data.into_iter().chain(fast).collect())
+    let machine = Draft { text, ..draft.clone() }.load().map_err(Failure::usage)?;
+    Ok(machine.data.into_iter().chain(machine.fast).collect())
 }
 
 /// Fails if a server has left files in `directories` that `user` cannot write. A reinstalled system may have

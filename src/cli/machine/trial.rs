@@ -172,7 +172,7 @@ impl Trial {
         let first = &self.processes[0].server;
         let key = of_server(&first.key_file, first.allow_keyless)?;
         let admin = key.as_ref().map(|_| format!(" POHMELFS_KEY={}", quoted(&self.dir.admin_key())));
-        let mut operator = Operator::with_key(&self.cluster(), key);
+        let mut operator = Operator::new(&self.cluster(), key);
         let mut migrates = async || operator.look().await.map(|status| Level(status.level) < Level::SERVED);
         if !migrates().await? {
             return Ok(());

@@ -113,7 +113,8 @@ impl TrialDir {
         let mut servers = Vec::new();
         for part in [Part::Meta, Part::Data] {
             for file in self.configurations(part) {
-                for server in files::load(&file, &[])?.servers() {
+                let machine = Machine { fast: None, ..files::load(&file, &[])? };
+                for server in machine.servers() {
                     self.check(&file, &server)?;
                     servers.push(server);
                 }
@@ -157,8 +158,8 @@ impl TrialDir {
             KeyFolder::init(&self.path.join(FOLDER), &[SERVERS.parse().map_err(Failure::new)?])?;
             key = KeyFolder::file(Path::new(FOLDER), SERVERS);
         }
-        for Machine { meta, data } in machines.into_iter().map(|machine| machine.with_key(&key)) {
-            for single in [Machine { meta, data: None }, Machine { meta: None, data }] {
+        for Machine { meta, data, .. } in machines.into_iter().map(|machine| machine.with_key(&key)) {
+            for single in [Machine { meta, ..Machine::default() }, Machine { data, ..Machine::default() }] {
                 single.servers().try_for_each(|server| {
                     files::write(&self.file(&server.name, "toml"), &single, &Default::default())
                 })?;

@@ -34,7 +34,7 @@ use super::snapshot_path::SnapshotPath;
 use super::{Failure, Global, logging, run_to_end, runtime};
 use crate::mount::caches::Caches;
 use crate::mount::fuse::Transport;
-use crate::mount::service::{Extras, MountOptions, Predecessor, Service};
+use crate::mount::service::{MountOptions, Predecessor, Service};
 use crate::mount::table;
 
 /// Mount the filesystem on a directory.
@@ -157,6 +157,12 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
         separate: given.separate,
         asked,
         host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+        snapshot,
+        read_from: given.read_from,
+        site: given.site.or_else(|| global.own_site.clone()),
+        notify,
+        page_cache,
+        session_ttl: given.session_ttl,
         fuse,
     };
     // Made absolute now, because the working directory changes later.
@@ -166,19 +172,12 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
         .map_err(Failure::usage)?;
     logging::raise_file_limit();
     let manner = Manner { launch, tell: args.tell, is_supervised: args.tell && !given.no_supervisor };
-    let extras = Extras {
-        predecessor: manner.predecessor()?,
-        snapshot,
-        read_from: given.read_from,
-        site: given.site.or_else(|| global.own_site.clone()),
-        notify,
-        page_cache,
-        session_ttl: given.session_ttl,
-    };
+    let predecessor = manner.predecessor()?;
     // A program that another one has started is in the namespace already.
     let namespace = if launch.role.is_none() { args.namespace.as_deref() } else { None };
-    let ended = helper::enter(namespace)
-        .and_then(|()| run_to_end(runtime(global)?, Box::pin(serve(&dir, manner, options, extras, caches))));
+    let ended = helper::enter(namespace).and_then(|()| {
+        run_to_end(runtime(global)?, Box::pin(serve(&dir, manner, options, predecessor, caches)))
+    });
     if args.tell
         && let Err(failure) = &ended
     {
@@ -301,7 +300,7 @@ async fn serve(
     dir: &Path,
     manner: Manner<'_>,
     options: MountOptions,
-    extras: Extras,
+    predecessor: Predecessor,
     mut caches: Caches,
 ) -> Result<ExitCode, Failure> {
     let Manner { launch, tell, .. } = manner;
@@ -311,7 +310,7 @@ async fn serve(
     let mut term = on(SignalKind::terminate())?;
     let mut int = on(SignalKind::interrupt())?;
     let mut hang_up = on(SignalKind::hangup())?;
-    let mut starting = Box::pin(Service::start_with(dir, options, extras));
+    let mut starting = Box::pin(Service::start(dir, options, predecessor));
     // If a signal comes first, the future `starting` is dropped unfinished, which leaves nothing mounted.
     let mut service = tokio::select! {
         // If the start has finished and a signal has arrived too, prefer the finished start. The code below

@@ -11,7 +11,7 @@ use super::super::Failure;
 use super::super::text;
 use crate::cli::status::terminal_width;
 use crate::cli::wrap::wrap;
-use crate::mount::status::{self, MountReport, MountStatus};
+use crate::mount::status::{self, MountStatus};
 use crate::mount::{caches, table};
 use crate::net::Exposition;
 
@@ -46,39 +46,39 @@ pub(crate) async fn run(args: &StatsArgs) -> Result<ExitCode, Failure> {
     };
     let mut before: Option<MountStatus> = None;
     loop {
-        let now = status::report(&mounted).await.map_err(Failure::new)?;
+        let now = status::ask(&mounted).await.map_err(Failure::new)?;
         let text = match args {
             StatsArgs { json: true, .. } => serde_json::to_string_pretty(&now).map_err(Failure::new)? + "\n",
-            StatsArgs { prometheus: true, .. } => prometheus(&now.status) + &fence_metric(&now),
-            _ => fence_lines(&now) + &limit_line(&now) + &people(&now.status, before.as_ref()),
+            StatsArgs { prometheus: true, .. } => prometheus(&now) + &fence_metric(&now),
+            _ => fence_lines(&now) + &limit_line(&now) + &people(&now, before.as_ref()),
         };
         text::print(&if args.watch { format!("\x1b[H\x1b[2J{text}") } else { text })?;
         if !args.watch {
             return Ok(ExitCode::SUCCESS);
         }
-        before = Some(now.status);
+        before = Some(now);
         text::pause(WATCH_PERIOD).await?;
     }
 }
 
-fn fence_lines(report: &MountReport) -> String {
+fn fence_lines(s: &MountStatus) -> String {
     let mut out = String::new();
-    for fence in &report.fences {
+    for fence in &s.fences {
         // Writing to a string does not fail.
         let _ = writeln!(out, "fenced: a lock on inode {} is lost: end {}", fence.inode.0, fence.holders());
     }
     if out.is_empty() { out } else { wrap(&out, terminal_width()) }
 }
 
-fn limit_line(report: &MountReport) -> String {
-    let rates = text::rates(report.limit_bytes_per_second, report.limit_requests_per_second);
+fn limit_line(s: &MountStatus) -> String {
+    let rates = text::rates(s.limit_bytes_per_second, s.limit_requests_per_second);
     if rates.is_empty() { rates } else { format!("limited: the key of this mount may use {rates}\n") }
 }
 
-fn fence_metric(report: &MountReport) -> String {
+fn fence_metric(s: &MountStatus) -> String {
     let mut out = Exposition::default();
     out.family("pohmelfs_mount_fences", "gauge", "Lost locks whose holders are fenced.");
-    out.sample("", &[("dir", &report.status.dir)], report.fences.len());
+    out.sample("", &[("dir", &s.dir)], s.fences.len());
     out.into_text()
 }
 

@@ -12,7 +12,6 @@ runtime::task_local! {
 
 /// A user, and one of the user's files. The owner of the client chooses the numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Consumer {
     pub(crate) user: u64,
     pub(crate) file: u64,

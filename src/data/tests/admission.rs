@@ -16,7 +16,7 @@ async fn many_short_reads_wait_for_a_disk_in_the_room_of_few_blocks() {
     let disk = Arc::new(MemoryDisk::new());
     let mut config = config(101, Path::new("/"), &["127.0.0.1:1"]);
     config.limits.in_flight = 4;
-    let server = DataServer::start_on(disk.clone(), config).await.unwrap();
+    let server = DataServer::start(disk.clone(), config, None, None).await.unwrap();
     let caller = Caller::new(&server);
     let (one, data) = block(1, 300_000);
     caller.put(one, &data).await.unwrap();

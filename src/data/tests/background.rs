@@ -11,7 +11,7 @@ use crate::wire::health::HealthCode;
 use crate::{DataServer, catch_up, health_checks, runner, runtime, scrub};
 
 async fn with_blocks(config: DataConfig, count: u64) -> DataServer {
-    let server = DataServer::start(config).await.unwrap();
+    let server = DataServer::start_plain(config).await.unwrap();
     for (block, bytes) in (0..count).map(|index| block(index, 100)) {
         Caller::new(&server).put(block, &bytes).await.unwrap();
     }
@@ -51,7 +51,7 @@ async fn a_scrub_goes_on_after_a_restart_and_is_overdue_until_it_has_caught_up()
     damage(&config);
 
     config.timers.scrub_ms = 7 * 24 * 3_600_000;
-    let server = DataServer::start(config).await.unwrap();
+    let server = DataServer::start_plain(config).await.unwrap();
     server.core().scrub.obey(&[Job::Scrub].into());
     let finding = server.wait_for("the warning", scrub::check).await;
     assert_eq!((finding.code(), finding.nodes), (HealthCode::ScrubOverdue, vec![NodeId(101)]));
@@ -71,7 +71,7 @@ async fn a_catch_up_counts_and_fetches_more_blocks_than_its_queue_holds() {
     (0..30).for_each(|index| fake.refer(block(index, 100).0));
     let first = with_blocks(config(101, place.path(), &[&fake.address]), 29).await;
     first.registered().await;
-    let second = DataServer::start(config(102, place.path(), &[&fake.address])).await.unwrap();
+    let second = DataServer::start_plain(config(102, place.path(), &[&fake.address])).await.unwrap();
     let core = second.core();
     core.catch_up.obey(&[Job::CatchUp].into());
     second.caught_up().await;

@@ -13,7 +13,7 @@ async fn only_complete_and_intact_chunks_become_a_block_and_few_wait_in_memory()
     let place = tempfile::tempdir().unwrap();
     let mut config = config(101, place.path(), &["127.0.0.1:1"]);
     config.limits.in_flight = 4;
-    let server = DataServer::start(config).await.unwrap();
+    let server = DataServer::start_plain(config).await.unwrap();
     let caller = Caller::new(&server);
     let put = |block, index, bytes: &Bytes| {
         caller.ask(DataRequest::PutChunk { block, index, from: None }, bytes.clone())

@@ -21,7 +21,7 @@ async fn a_full_server_composes_valid_blocks_within_half_of_its_reserve() {
     disk.set_total(16 << 20);
     let mut config = config(101, Path::new("/"), &["127.0.0.1:1"]);
     config.reserve_bytes = 6 << 20;
-    let server = DataServer::start_with_key(disk, config, None).await.unwrap();
+    let server = DataServer::start(disk, config, None, None).await.unwrap();
     let caller = Caller::new(&server);
     let (old, bytes) = block(0, LEN as usize);
     for index in 0..16 {

@@ -35,7 +35,7 @@ impl Story {
     async fn start() -> Self {
         let place = tempfile::tempdir().unwrap();
         let fake = Fake::start(0xc1).await;
-        let server = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
+        let server = DataServer::start_plain(config(101, place.path(), &[&fake.address])).await.unwrap();
         server.caught_up().await;
         Self { fake, server, place }
     }
@@ -63,7 +63,7 @@ impl Story {
         self.fake.namespace.lock().queue.clear();
         self.fake.namespace.lock().is_elsewhere = false;
         self.fake.refer(block);
-        let server = DataServer::start(config).await.unwrap();
+        let server = DataServer::start_plain(config).await.unwrap();
         server.caught_up().await;
         catch_up::pass(server.core()).await.unwrap();
         assert_eq!(Caller::new(&server).get(block, 0, block.len).await.unwrap(), bytes);
@@ -85,7 +85,7 @@ async fn the_id_is_written_again_after_a_restart() {
     let mut story = Story::begin().await;
     let config = story.server.config();
     story.server.stop().await;
-    story.server = DataServer::start(config).await.unwrap();
+    story.server = DataServer::start_plain(config).await.unwrap();
     story.server.caught_up().await;
     Caller::new(&story.server).put(reused().0, &reused().1).await.unwrap();
     story.newer_state_returns().await;
@@ -130,7 +130,8 @@ async fn a_block_that_is_freed_without_an_interruption_is_deleted() {
 #[tokio::test]
 async fn the_id_is_published_in_another_group() {
     let mut story = Story::begin().await;
-    let other = DataServer::start(config(102, story.place.path(), &[&story.fake.address])).await.unwrap();
+    let other =
+        DataServer::start_plain(config(102, story.place.path(), &[&story.fake.address])).await.unwrap();
     while story.server.core().map().data.len() < 2 {
         story.fake.heartbeat().await;
     }
@@ -161,7 +162,7 @@ async fn the_id_is_used_and_freed_while_the_server_is_away() {
     story.server.stop().await;
     story.fake.namespace.lock().pending.clear();
     story.fake.namespace.lock().queue.insert(reused().0.id);
-    story.server = DataServer::start(config).await.unwrap();
+    story.server = DataServer::start_plain(config).await.unwrap();
     story.server.caught_up().await;
     let core = story.server.core();
     reclaim::queue(core).await.unwrap();

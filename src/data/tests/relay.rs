@@ -10,7 +10,7 @@ use crate::wire::relay::{Keeper, Relay};
 #[tokio::test]
 async fn a_relay_names_only_the_keepers_that_have_stored_the_block() {
     let place = tempfile::tempdir().unwrap();
-    let server = DataServer::start(config(101, place.path(), &["127.0.0.1:1"])).await.unwrap();
+    let server = DataServer::start_plain(config(101, place.path(), &["127.0.0.1:1"])).await.unwrap();
     let caller = Caller::new(&server);
     let (one, data) = block(1, 10_000);
     let relay = |block, keepers| {

@@ -73,23 +73,12 @@ impl Prepared {
 }
 
 impl Consensus {
-    /// Opens the log and continues where this node stopped. With an empty directory, nothing happens
-    /// before [`Consensus::bootstrap`]. The background tasks of this module run in `tasks`; openraft's own
-    /// tasks end with [`Consensus::shutdown`].
+    /// Continues where this node stopped. With an empty directory, nothing happens before
+    /// [`Consensus::bootstrap`]. The background tasks of this module run in `tasks`; openraft's own tasks end
+    /// with [`Consensus::shutdown`].
     ///
     /// # Errors
-    /// The log is damaged or cannot be read (the text names the file and says what to do),
-    /// or the state cannot be brought up to date from the log.
-    pub async fn start(
-        config: RaftConfig,
-        machine: Arc<dyn Machine>,
-        peers: Peers,
-        tasks: &Tasks,
-    ) -> Result<Self, StoreError> {
-        Self::resume(Prepared::read(config).await?, machine, peers, tasks).await
-    }
-
-    /// As [`Consensus::start`], with a log that is verified already.
+    /// The state cannot be brought up to date from the log.
     pub(crate) async fn resume(
         mut prepared: Prepared,
         machine: Arc<dyn Machine>,

@@ -11,8 +11,12 @@ use super::*;
 use crate::client::{Client, ClientOptions};
 use crate::namespace::View;
 use crate::raft::RaftState;
-use crate::runtime::disk::MemoryDisk;
+use crate::runtime::disk::{MemoryDisk, RealDisk};
 use crate::wire::health::HealthCode;
+
+async fn start(config: MetaConfig) -> Result<MetaServer, StoreError> {
+    MetaServer::start(Arc::new(RealDisk), config, None, BTreeMap::new()).await
+}
 
 /// Three servers on this machine, which purge their logs early.
 fn configs(root: &Path) -> Vec<MetaConfig> {
@@ -51,7 +55,7 @@ fn phase<T>(work: impl Future<Output = T>) -> T {
 /// Returns the term and the index of that first directory, and those of the last entry.
 fn run(configs: &[MetaConfig], name: &str) -> [(u64, LogIndex); 2] {
     phase(async {
-        let started = join_all(configs.iter().cloned().map(MetaServer::start)).await;
+        let started = join_all(configs.iter().cloned().map(start)).await;
         let servers: Vec<MetaServer> = started.into_iter().map(Result::unwrap).collect();
         let statuses = || servers.iter().map(|server| server.service.consensus.status());
         let addresses: Vec<_> = configs.iter().map(MetaConfig::address).collect();
@@ -137,7 +141,7 @@ fn a_view_that_cannot_be_rebuilt_stays_until_a_peer_has_the_state() {
     }
     let before = files(root.path());
     phase(async {
-        let starts = futures::future::select_all(all.iter().cloned().map(MetaServer::start).map(Box::pin));
+        let starts = futures::future::select_all(all.iter().cloned().map(start).map(Box::pin));
         assert!(runtime::timeout(4 * PEERS_PAUSE, starts).await.is_err(), "a server does not wait");
     });
     assert!(files(root.path()) == before);
@@ -167,7 +171,7 @@ fn assert_starts_whole(config: &MetaConfig, image: &BTreeMap<PathBuf, Vec<u8>>, 
         fs::write(path, bytes).unwrap();
     }
     phase(async {
-        let server = MetaServer::start(config.clone()).await.expect(what);
+        let server = start(config.clone()).await.expect(what);
         let client = Client::connect_with_key(&[config.address()], ClientOptions::default(), None).await;
         client.expect(what).stat("/precious/49").await.expect(what);
         server.stop().await;
@@ -180,7 +184,7 @@ fn harm_each_file(harm: fn(Vec<u8>) -> Option<Vec<u8>>) {
     let mut config = configs(root.path()).remove(0);
     config.peers.truncate(1);
     phase(async {
-        let server = MetaServer::start(config.clone()).await.unwrap();
+        let server = start(config.clone()).await.unwrap();
         let log = || fs::read_dir(config.directory.join("log")).unwrap().map(|entry| entry.unwrap().path());
         let is_safe =
             |path: PathBuf| path.with_extension("raftlog").exists() == path.with_extension("mirror").exists();
@@ -226,7 +230,7 @@ fn a_start_on_a_busy_port_changes_nothing() {
     for name in ["in-a-new-directory", "in-a-used-one"] {
         let busy = TcpListener::bind(&config.listen).unwrap();
         let before = files(root.path());
-        let refused = phase(MetaServer::start(config.clone())).err().unwrap();
+        let refused = phase(start(config.clone())).err().unwrap();
         assert!(refused.reason.contains("another process listens"), "{refused}");
         assert!(files(root.path()) == before, "{name}");
         drop(busy);
@@ -243,7 +247,7 @@ fn a_follower_whose_disk_hangs_is_named_in_a_quiet_cluster() {
         let starts = configs
             .iter()
             .zip(&disks)
-            .map(|(config, disk)| MetaServer::start_on(disk.clone(), config.clone()));
+            .map(|(config, disk)| MetaServer::start(disk.clone(), config.clone(), None, BTreeMap::new()));
         let servers: Vec<MetaServer> = join_all(starts).await.into_iter().map(Result::unwrap).collect();
         let follows = |server: &MetaServer| server.service.consensus.status().state == RaftState::Follower;
         until("the cluster is founded", || servers.iter().all(|server| server.service.cluster().is_some()))

@@ -53,7 +53,6 @@ pub struct Mount {
     mountpoint: Mountpoint,
     device: Device,
     intake: Intake,
-    notifier: Notifier,
     stats: Arc<Stats>,
     negotiated: Negotiated,
     phases: watch::Receiver<Phase>,
@@ -114,12 +113,6 @@ impl Mount {
 
     pub(crate) fn own_device(&self) -> Device {
         self.device.clone()
-    }
-
-    /// Tells the kernel what to drop from its cache.
-    #[must_use]
-    pub fn notifier(&self) -> Notifier {
-        self.notifier.clone()
     }
 
     /// Counts and latencies.
@@ -271,7 +264,7 @@ fn run<F: Filesystem>(
         })?;
     }
     start_notifier(notifier.clone(), device.clone(), server.shared.clone())?;
-    Ok(Mount { mountpoint, device, intake, notifier: notifier.clone(), stats, negotiated, phases: watching })
+    Ok(Mount { mountpoint, device, intake, stats, negotiated, phases: watching })
 }
 
 fn start_notifier(notifier: Notifier, device: Device, shared: Arc<Shared>) -> Result<(), MountError> {

@@ -77,7 +77,6 @@ impl Served {
 struct Plan<'a> {
     client: &'a Client,
     options: &'a MountOptions,
-    is_snapshot: bool,
     dead: &'a Served,
     submounts: Vec<NotedSubmount>,
 }
@@ -131,7 +130,7 @@ impl Plan<'_> {
             return Ok(below(&root));
         }
         // Nothing moves within a snapshot.
-        if self.is_snapshot || shown.inode == Request::ROOT {
+        if self.options.snapshot.is_some() || shown.inode == Request::ROOT {
             return Ok(below(&find(self.client, live.root, root).await?));
         }
         find(self.client, InodeId(shown.inode), below(&root)).await
@@ -254,14 +253,13 @@ impl Service {
     pub(super) async fn recover(
         client: &Client,
         options: &MountOptions,
-        snapshot: Option<&str>,
-        (own_dir, notify, cached): (&Path, &[PathBuf], &[PathBuf]),
+        own_dir: &Path,
         dead: &Served,
         supervisor: IpcStream,
     ) -> Result<Self, StartError> {
         let submounts = submounts::receive(&supervisor).await;
         let submounts = submounts.map_err(|e| MountError::system("hear the supervisor", e))?;
-        let plan = Plan { client, options, is_snapshot: snapshot.is_some(), dead, submounts };
+        let plan = Plan { client, options, dead, submounts };
         let mut failure = StartError::from(MountError::Protocol("the dead mount is gone".into()));
         let mut fail = |dir: &Path, error: StartError| {
             logs::error!(dir = %dir.display(), %error, "this directory is not mounted anew");
@@ -278,8 +276,8 @@ impl Service {
         places.sort_by_key(|(options, _)| (options.subdir.components().count(), options.fuse.read_only));
         // The mounted directory may have another path in the cluster by now.
         let own = places.iter().find(|(_, dir)| dir == own_dir).map_or(options, |(options, _)| options);
-        let notify = super::notify::paths(&own.subdir, notify);
-        let found = Box::pin(super::page_cache::find(client, &own.subdir, cached)).await;
+        let notify = super::notify::paths(&own.subdir, &options.notify);
+        let found = Box::pin(super::page_cache::find(client, &own.subdir, &options.page_cache)).await;
         // The other directories come back even if the first one is gone.
         let cached = found.unwrap_or_else(|error| {
             logs::warn!(%error, "-o pagecache has no effect any more");
@@ -289,7 +287,7 @@ impl Service {
         for (options, dir) in places {
             let recovered = match &service {
                 Some(first) => first.recover_also(client, &dir, options, cached.as_ref()).await,
-                None => Self::mount(client, &dir, &options, snapshot, &notify, cached.as_ref(), true)
+                None => Self::mount(client, &dir, &options, &notify, cached.as_ref(), true)
                     .await
                     .map(|s| service = Some(s)),
             };

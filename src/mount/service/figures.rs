@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::fs::MountFs;
 use crate::fuse::Stats;
 use crate::runtime::Instant;
-use crate::status::{MountReport, MountStatus, OpStatus};
+use crate::status::{MountStatus, OpStatus};
 use crate::types::limits::RateUnit;
 use crate::{caches, fuse, runtime, shared_superblock, table};
 
@@ -26,16 +26,7 @@ pub(super) struct Status {
 }
 
 impl Status {
-    pub(super) fn report(&self) -> MountReport {
-        MountReport {
-            status: self.now(),
-            fences: self.fs.fences(),
-            limit_bytes_per_second: self.fs.client().own_rate(RateUnit::Bytes),
-            limit_requests_per_second: self.fs.client().own_rate(RateUnit::Requests),
-        }
-    }
-
-    fn now(&self) -> MountStatus {
+    pub(super) fn now(&self) -> MountStatus {
         let stats = self.stats.snapshot();
         let client = self.fs.client();
         let (open_files, open_dirs) = self.fs.open_counts();
@@ -99,6 +90,9 @@ impl Status {
             memory_max: self.memory_max,
             resident_bytes: runtime::resident_bytes(),
             ops: stats.ops.iter().map(op).collect(),
+            fences: self.fs.fences(),
+            limit_bytes_per_second: client.own_rate(RateUnit::Bytes),
+            limit_requests_per_second: client.own_rate(RateUnit::Requests),
         }
     }
 }

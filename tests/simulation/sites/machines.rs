@@ -198,7 +198,7 @@ impl Shape {
             for config in machines.flat_map(|machine| self.data_configs(machine)) {
                 let disk = if self.has_own_disks { fresh_disk(config.node) } else { disk.clone() };
                 let stop = enter(&inventory, NodeId(config.node), &disk);
-                let starting = DataServer::start_with_key(disk, config, keys::of(KeyRole::Server));
+                let starting = DataServer::start(disk, config, keys::of(KeyRole::Server), None);
                 let data = async move {
                     let server = starting.await.unwrap();
                     stop.notified().await;
@@ -210,11 +210,11 @@ impl Shape {
             let sources = sources.clone();
             let inventory = inventory.clone();
             let stop = enter(&inventory, node_of(host), &disk);
-            let mut founding = Founding::default();
-            founding.sites = self.has_sites.then(|| self.plan());
+            let founding = Founding { sites: self.has_sites.then(|| self.plan()), ..Founding::default() };
             let meta = async move {
-                let server =
-                    MetaServer::start_with_key(disk, config, keys::of(KeyRole::Server)).await.unwrap();
+                let server = MetaServer::start(disk, config, keys::of(KeyRole::Server), BTreeMap::new())
+                    .await
+                    .unwrap();
                 let server = server.with_founding(founding);
                 sources.lock().insert(host, server.status_source());
                 tokio::select! {

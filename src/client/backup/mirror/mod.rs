@@ -29,7 +29,6 @@ use crate::{Client, ClientError};
 
 /// What one end asks of the other. Other releases read it as JSON, so a new field needs a default.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum MirrorRequest {
     /// Makes the directory, if it is missing, and makes it a target.
     SetUp {
@@ -50,7 +49,6 @@ pub enum MirrorRequest {
 
 /// The asked end afterwards, and what the request has asked for.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct MirrorAnswer {
     end: MirrorEnd,
     resumption: Resumption,

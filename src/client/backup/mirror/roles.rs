@@ -16,7 +16,6 @@ use crate::{Client, ClientError};
 
 /// What a demoted source has never sent.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Unsent {
     /// The tree at the demotion.
     pub kept: Snapshot,

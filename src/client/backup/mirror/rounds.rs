@@ -29,7 +29,6 @@ pub struct Mirror<'a> {
 
 /// What a round has done.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct RoundReport {
     /// The source's end afterwards.
     pub end: MirrorEnd,

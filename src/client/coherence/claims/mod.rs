@@ -52,7 +52,6 @@ pub(crate) trait Claimant: Send + Sync {
 
 /// Statistics of a client's claims.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ClaimUse {
     /// Files that are claimed now.
     pub held: u64,

@@ -57,7 +57,6 @@ const RECALLS_MAX: u32 = 16;
 
 /// Statistics of a client's write-back mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct WriteBackUse {
     /// Inodes that are delegated to the client now.
     pub delegated: u64,

@@ -13,7 +13,6 @@ pub(crate) const DEPTH_MAX: usize = 64;
 
 /// The changes of the write-back mode that are not durable yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Unstored {
     /// How many there are.
     pub changes: u64,

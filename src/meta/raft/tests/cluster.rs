@@ -229,7 +229,11 @@ async fn start(
     let (consensus, machine) = loop {
         let machine = Arc::new(MemMachine::new(&dir.join("state")));
         let peers = Peers { addresses: addresses.clone(), hello: hello.clone(), key: None };
-        match Consensus::start(config.clone(), machine.clone(), peers, tasks).await {
+        let started = async {
+            let log = crate::raft::Prepared::read(config.clone()).await?;
+            Consensus::resume(log, machine.clone(), peers, tasks).await
+        };
+        match started.await {
             Ok(consensus) => break (consensus, machine),
             // The killed node has not released its log yet.
             Err(e) if e.reason.contains("another process") => {

@@ -66,7 +66,14 @@ async fn run_alone(config: &RaftConfig, machine: &Arc<MemMachine>, commands: &[&
     let tasks = Tasks::new();
     let peers =
         Peers { addresses: servers.clone().into(), hello: Hello::new(Role::Meta, "alone"), key: None };
-    let consensus = Consensus::start(config.clone(), machine.clone(), peers, &tasks).await.unwrap();
+    let consensus = Consensus::resume(
+        super::Prepared::read(config.clone()).await.unwrap(),
+        machine.clone(),
+        peers,
+        &tasks,
+    )
+    .await
+    .unwrap();
     consensus.bootstrap(servers.into(), true).await.unwrap();
     until("a leader", || consensus.leader()).await;
     for command in commands {
