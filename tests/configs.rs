@@ -4,9 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use pohmelfs_config::{
-    DataConfig, Key, Kind, MetaConfig, Source, data_keys, load_data, load_meta, meta_keys,
-};
+use pohmelfs_config::{DataConfig, Key, Kind, MetaConfig, Source, data_keys, fast, load_meta, meta_keys};
 use serde_json::Value;
 
 fn files(folder: &str, role: &str) -> Vec<PathBuf> {
@@ -24,7 +22,7 @@ fn source(file: PathBuf) -> Source {
 
 fn cluster(folder: &str) -> (Vec<MetaConfig>, Vec<DataConfig>) {
     let meta = files(folder, "meta").into_iter().map(|f| load_meta(&source(f)).unwrap()).collect();
-    let data = files(folder, "data").into_iter().map(|f| load_data(&source(f)).unwrap()).collect();
+    let data = files(folder, "data").into_iter().map(|f| fast::load_both(&source(f)).unwrap().0).collect();
     (meta, data)
 }
 
@@ -87,7 +85,7 @@ fn a_value_of_the_wrong_type_is_refused_with_an_example() {
     let told = |from: &str, to: &str| {
         assert!(text.contains(from), "{from}");
         let file = written(text.replace(from, to).as_bytes());
-        load_data(&source(file.path().into())).map(|_| ()).unwrap_err().to_string()
+        fast::load_both(&source(file.path().into())).map(|_| ()).unwrap_err().to_string()
     };
     let example = "must be a whole number, for instance 101";
     assert_eq!(told("node = 101", "node = 101.9"), format!("node = 101.9: {example}"));
@@ -101,7 +99,7 @@ fn a_value_of_the_wrong_type_is_refused_with_an_example() {
     );
     assert!(told("heartbeat_ms = 300", "heartbeat_ms = \"soon\"").contains("timers.heartbeat_ms = soon"));
     let file = written(text.replace("\"spread\"", "\"SPREAD\"").as_bytes());
-    load_data(&source(file.path().into())).unwrap();
+    fast::load_both(&source(file.path().into())).unwrap();
     // If the file is meant for the other kind of server, the error says so instead of naming a single key.
     let told = load_meta(&source(files("local", "data").remove(0))).unwrap_err().to_string();
     assert!(told.contains("is the configuration of a data server"), "{told}");
@@ -198,7 +196,7 @@ fn the_examples_on_the_configuration_page_are_valid() {
         source
     };
     load_meta(&with("meta", META_EXAMPLES)).unwrap();
-    load_data(&with("data", DATA_EXAMPLES)).unwrap();
+    fast::load_both(&with("data", DATA_EXAMPLES)).unwrap();
 }
 
 /// `docs/reference/configuration.md` lists every key. Run this test with `POHMELFS_DOCS=write` to update the

@@ -215,16 +215,6 @@ impl DataConfig {
         }
     }
 
-    /// Refuses values that are not allowed.
-    ///
-    /// # Errors
-    /// The error has a line for each mistake: the key, the value and what is allowed.
-    pub fn validate(&self) -> Result<(), ConfigError> {
-        let mut found = Mistakes::default();
-        self.check(&mut found);
-        found.result()
-    }
-
     /// Adds every value that is not allowed to `found`.
     pub(super) fn check(&self, found: &mut Mistakes) {
         found.note(check_node("node", self.node));
@@ -317,6 +307,14 @@ impl DataConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl DataConfig {
+        pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+            let mut found = Mistakes::default();
+            self.check(&mut found);
+            found.result()
+        }
+    }
 
     #[test]
     fn requests_fit_the_memory_unless_their_number_is_set() {

@@ -3,7 +3,7 @@
 //! `load` reads values by this table. The table is made from the structs in `meta` and `data`: kinds, words
 //! and meanings come from their schema, defaults from reading a configuration with only the required keys.
 //! `docs/reference/configuration.md` is made from the same table.
-//! Not here: limits of values, and how keys depend on each other (`validate` of each configuration).
+//! Not here: limits of values, and how keys depend on each other (`check` of each configuration).
 
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 //! ones win.
 //!
 //! `cli` loads it and passes the result to `meta` or `data`; tests fill in the structs directly. Holds: after
-//! [`MetaConfig::validate`] or [`DataConfig::validate`] no two values contradict each other, and an error
+//! a configuration is loaded, no two values contradict each other, and an error
 //! names the key, the value and what is allowed. Not here: what only a running server finds out (whether a
 //! name resolves, whether a directory is writable).
 //! The keys and their defaults are in `meta` and `data`; `plan` writes the files of a new cluster.
@@ -36,7 +36,7 @@ pub use edit::with_directory;
 pub use founding::Founding;
 pub use keys::{Key, Kind};
 pub use load::is_reserved;
-pub use load::{ENV_PREFIX, Source, load_data, load_meta};
+pub use load::{ENV_PREFIX, Source, load_meta};
 pub use machine::{MACHINE_FILE, Machine, Server};
 pub use meta::{MetaConfig, MetaLimits, MetaTimers, Peer};
 pub use mistakes::ConfigError;

@@ -14,11 +14,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
+use super::MetaConfig;
 use super::keys::{self, Key, Kind, join, nearest};
 use super::mistakes::{ConfigError, Mistakes};
 use super::parts::{Part, PartedFile};
 use super::values::{of_table, of_text, wanted};
-use super::{DataConfig, MetaConfig};
 
 /// Environment variables for keys begin with this: `POHMELFS_HTTP_LISTEN` is the key `http_listen`. Two
 /// underscores lead into a table: `POHMELFS_TIMERS__HEARTBEAT_MS` is `timers.heartbeat_ms`. Lists are
@@ -65,15 +65,6 @@ impl Source {
 pub fn load_meta(source: &Source) -> Result<MetaConfig, ConfigError> {
     let file = PartedFile::read(source.file.as_deref())?;
     load(source, &file, Part::Meta, &MetaConfig::example(), MetaConfig::check)
-}
-
-/// Configuration of a data server.
-///
-/// # Errors
-/// [`ConfigError`] names the key and says what is allowed.
-pub fn load_data(source: &Source) -> Result<DataConfig, ConfigError> {
-    let file = PartedFile::read(source.file.as_deref())?;
-    load(source, &file, Part::Data, &DataConfig::example(), DataConfig::check)
 }
 
 /// The configuration of one part of `file`, or all its mistakes.
@@ -256,6 +247,7 @@ mod tests {
     use std::io::Write;
 
     use super::*;
+    use crate::DataConfig;
 
     const META: &str = r#"
         node = 1
@@ -292,7 +284,7 @@ mod tests {
 
     fn data(text: &str, env: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<DataConfig, ConfigError> {
         let (_file, source) = source(text, env, flags);
-        load_data(&source)
+        crate::fast::load_both(&source).map(|(data, _)| data)
     }
 
     #[test]

@@ -307,16 +307,6 @@ impl MetaConfig {
         if self.join { None } else { Some(self.layout()) }
     }
 
-    /// Refuses values that are not allowed.
-    ///
-    /// # Errors
-    /// The error has a line for each mistake: the key, the value and what is allowed.
-    pub fn validate(&self) -> Result<(), ConfigError> {
-        let mut found = Mistakes::default();
-        self.check(&mut found);
-        found.result()
-    }
-
     /// Adds every value that is not allowed to `found`.
     pub(super) fn check(&self, found: &mut Mistakes) {
         found.note(check_node("node", self.node));
@@ -485,6 +475,14 @@ impl MetaLimits {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl MetaConfig {
+        pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+            let mut found = Mistakes::default();
+            self.check(&mut found);
+            found.result()
+        }
+    }
 
     fn refused(change: impl FnOnce(&mut MetaConfig)) -> String {
         let mut config = MetaConfig::example();

@@ -128,9 +128,8 @@ impl DataServer {
             .map_err(|e| StartError::Listen { address: listen, reason: e.to_string() })?;
         let given = config.meta_servers.iter().cloned().map(NodeAddress).collect();
         let meta = MetaChannels::new(given, node, &config.name, cluster, key);
-        let open = move || {
-            BlockStore::open_surveyed(disk, store_config, survey).map(|s| (s.high_water(), Arc::new(s)))
-        };
+        let open =
+            move || BlockStore::open(disk, store_config, survey).map(|s| (s.high_water(), Arc::new(s)));
         // An interrupted announcement is out of date anyway.
         let (high_water, store) = tokio::select! {
             biased;

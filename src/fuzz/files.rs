@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::frozen;
 use crate::cli::dump::file as dump_file;
-use crate::config::{DataConfig, Founding, MetaConfig, Source, load_data, load_meta};
+use crate::config::{DataConfig, Founding, MetaConfig, Source, fast, load_meta};
 use crate::data::store::fuzz as store;
 use crate::meta::identity;
 use crate::meta::raft::log::fuzz as log;
@@ -120,7 +120,7 @@ pub(super) fn config(input: &[u8]) {
     if let Err(e) = Founding::load(&source) {
         assert!(!e.to_string().is_empty());
     }
-    if let Err(e) = load_data(&source) {
+    if let Err(e) = fast::load_both(&source) {
         assert!(!e.to_string().is_empty());
     }
 }

@@ -97,11 +97,11 @@ impl Given {
             }
             _ => {}
         }
-        let mut caches = Caches::default();
-        caches.follows_memory = memory.or(self.memory).is_none();
-        caches.disk =
-            self.cache.clone().map(|dir| (dir, self.cache_size.map_or(CACHE_SIZE, |len| len as u64)));
-        Ok(caches)
+        Ok(Caches {
+            follows_memory: memory.or(self.memory).is_none(),
+            disk: self.cache.clone().map(|dir| (dir, self.cache_size.map_or(CACHE_SIZE, |len| len as u64))),
+            is_inherited: false,
+        })
     }
 
     /// True if `pagecache` covers the whole mount.

@@ -323,26 +323,13 @@ impl Drop for BusyGuard<'_> {
 }
 
 impl BlockStore {
-    /// Opens the store on the disks of this machine. Reads no file of a block.
+    /// Opens the store on `disk`. Reads no file of a block. This is the first step that changes the
+    /// directories.
     ///
     /// # Errors
     /// [`StoreError::Directory`] if a directory cannot be used; the error says what to do.
     /// [`StoreError::Config`] if the configuration is wrong. Any other error is a failure of the disk.
-    pub fn open(config: StoreConfig, identity: Identity) -> Result<Self, StoreError> {
-        Self::open_on(Arc::new(RealDisk), config, identity)
-    }
-
-    /// Opens the store on `disk`.
-    ///
-    /// # Errors
-    /// As [`BlockStore::open`].
-    pub fn open_on(disk: Arc<dyn Disk>, config: StoreConfig, identity: Identity) -> Result<Self, StoreError> {
-        let survey = CheckedDirectories::take(&disk, &config, &identity)?;
-        Self::open_surveyed(disk, config, survey)
-    }
-
-    /// The second half of [`BlockStore::open_on`], and the first step that changes the directories.
-    pub(crate) fn open_surveyed(
+    pub(crate) fn open(
         disk: Arc<dyn Disk>,
         config: StoreConfig,
         survey: CheckedDirectories,

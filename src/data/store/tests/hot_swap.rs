@@ -40,7 +40,7 @@ fn blocks_spread_over_70_directories() {
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let directories = (0..70).map(|number| dir.path().join(number.to_string())).collect();
     let config = StoreConfig { directories, threads: 1, ..config(Spread::Copies(2), 2) };
-    let store = BlockStore::open(config, WHO).unwrap();
+    let store = BlockStore::open_real(config, WHO).unwrap();
     fill(&store, 1, 70);
     assert!(!counts(&store).contains(&0));
     assert!((0..70).all(|index| store.verify(id(1, index)).unwrap().copy_count == 2));

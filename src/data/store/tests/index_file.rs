@@ -165,7 +165,7 @@ fn a_running_store_makes_a_removed_index_file_again_and_keeps_it_short() {
 fn the_stamps_of_a_real_disk_show_a_change_right_after_a_stop() {
     let dir = tempfile::tempdir().unwrap();
     let config = StoreConfig { directories: vec![dir.path().into()], ..config(Spread::Spread, 1) };
-    let store = BlockStore::open(config.clone(), WHO).unwrap();
+    let store = BlockStore::open_real(config.clone(), WHO).unwrap();
     add(&store, 1, 0).unwrap();
     let path = file(&store, id(1, 0));
     let mut other = store.stat(id(1, 0)).unwrap();
@@ -174,5 +174,5 @@ fn the_stamps_of_a_real_disk_show_a_change_right_after_a_stop() {
     std::fs::rename(&path, path.with_file_name(block_name(&other))).unwrap();
     drop(store);
     assert_eq!(dir.path().join("pohmelfs-data.index").exists(), RealDisk.has_stamps(dir.path()));
-    assert_eq!(BlockStore::open(config, WHO).unwrap().list(None, 9), [other]);
+    assert_eq!(BlockStore::open_real(config, WHO).unwrap().list(None, 9), [other]);
 }

@@ -25,8 +25,27 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{BlockStore, Identity, MemoryDisk, Spread, StoreConfig, StoreError};
+use super::{
+    BlockStore, CheckedDirectories, Disk, Identity, MemoryDisk, RealDisk, Spread, StoreConfig, StoreError,
+};
 use crate::types::{BlockId, Checksum, NodeId, SessionId};
+
+impl BlockStore {
+    /// Opens the store on the disks of this machine.
+    fn open_real(config: StoreConfig, identity: Identity) -> Result<Self, StoreError> {
+        Self::open_on(Arc::new(RealDisk), config, identity)
+    }
+
+    /// Checks the directories on `disk`, and opens the store.
+    pub(crate) fn open_on(
+        disk: Arc<dyn Disk>,
+        config: StoreConfig,
+        identity: Identity,
+    ) -> Result<Self, StoreError> {
+        let survey = CheckedDirectories::take(&disk, &config, &identity)?;
+        Self::open(disk, config, survey)
+    }
+}
 
 /// Node 3, no cluster yet.
 pub(super) const WHO: Identity = Identity { cluster: None, node: Some(NodeId(3)), random: 0x1234 };

@@ -194,23 +194,23 @@ fn a_real_directory_is_locked_scanned_and_cleaned() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("blocks-of-a-server");
     let config = StoreConfig { create: true, reserve_bytes: 0, ..StoreConfig::new(vec![dir.clone()]) };
-    let store = BlockStore::open(config.clone(), WHO).unwrap();
+    let store = BlockStore::open_real(config.clone(), WHO).unwrap();
     for index in 0..3 {
         put(&store, id(1, index), &bytes_of(id(1, index), 70_000)).unwrap();
     }
-    let error = BlockStore::open(config.clone(), WHO).unwrap_err().to_string();
+    let error = BlockStore::open_real(config.clone(), WHO).unwrap_err().to_string();
     assert!(error.contains("another process"), "{error}");
     let link = temp.path().join("link");
     std::os::unix::fs::symlink(&dir, &link).unwrap();
     drop(store);
     let twice = StoreConfig { directories: vec![dir.clone(), link], ..config.clone() };
-    assert!(BlockStore::open(twice, WHO).unwrap_err().to_string().contains("twice"));
+    assert!(BlockStore::open_real(twice, WHO).unwrap_err().to_string().contains("twice"));
 
     let folder = dir.join("blocks/00");
     let file = temp.path().join("blocks-of-a-server/blocks/00/0000-half.tmp");
     fs::write(&file, b"half a block").unwrap();
     fs::write(folder.join("note"), b"put here by hand").unwrap();
-    let store = BlockStore::open(StoreConfig { create: false, ..config }, WHO).unwrap();
+    let store = BlockStore::open_real(StoreConfig { create: false, ..config }, WHO).unwrap();
     assert!(!file.exists() && folder.join("note").exists());
     assert_eq!(store.list(None, 10).len(), 3);
     for index in 0..3 {

@@ -10,7 +10,7 @@ fn measure(writers: u64, count: u64, len: usize) {
     let temp = tempfile::tempdir().unwrap();
     let config =
         StoreConfig { create: true, reserve_bytes: 0, ..StoreConfig::new(vec![temp.path().join("store")]) };
-    let store = BlockStore::open(config, WHO).unwrap();
+    let store = BlockStore::open_real(config, WHO).unwrap();
     let data = bytes_of(id(1, 1), len);
     let next = AtomicU64::new(0);
     let start = std::time::Instant::now();
