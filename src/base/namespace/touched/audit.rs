@@ -1,8 +1,8 @@
 //! Checks that an update changes only what it has declared ([`Touched`]). Leases are recalled by the
 //! declaration, so any other change would leave stale records on other clients.
 //!
-//! `apply` runs each client update through [`checked`]. The check is a debug assertion: it runs in all tests
-//! and in the simulation, and not in the program that ships.
+//! `apply` runs each client update through [`checked`]. The check runs in all tests and in the simulation, and
+//! not in the program that ships.
 //! Holds: the check changes no record, and reads none that `apply` does not read anyway.
 //! Not here: records that belong to no inode, and the leader's own commands.
 
@@ -14,14 +14,14 @@ use crate::namespace::txn::{Before, Step};
 use crate::namespace::{Touched, Txn, View, ViewError};
 use crate::types::{DelegationUpdate, InodeId, Logged, SessionId, Update, UpdateReply};
 
-/// Calls `run`, which carries out `update`. With debug assertions, panics after an undeclared change.
+/// Calls `run`, which carries out `update`. In a build for tests, panics after an undeclared change.
 pub(in crate::namespace) fn checked(
     txn: &mut Txn<'_>,
     session: SessionId,
     update: &Update,
     run: impl FnOnce(&mut Txn<'_>) -> Step<UpdateReply>,
 ) -> Step<UpdateReply> {
-    if !cfg!(debug_assertions) {
+    if !cfg!(any(debug_assertions, feature = "testing")) {
         return run(txn);
     }
     let mut touched = Touched::by(update);
