@@ -333,8 +333,8 @@ impl RpcError {
     }
 
     /// True if a server belongs to another cluster, is the wrong kind of server, has the wrong key, or is too
-    /// old. That server is the peer itself, or a server to which the peer forwarded the request. Such an error
-    /// shows that one address is wrong; other addresses may be right.
+    /// old. That server is the peer itself, or a server to which the peer forwarded the request. Such an
+    /// error shows that one address is wrong; other addresses may be right.
     #[must_use]
     pub const fn is_by_stranger(&self) -> bool {
         matches!(self, Self::WrongCluster { .. }) || matches!(self.code(), WRONG_SERVICE | BAD_KEY | TOO_OLD)

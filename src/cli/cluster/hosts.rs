@@ -112,9 +112,7 @@ impl RetireArgs {
         if let Some(why) = keeps_voters(&status, &old) {
             return refused(&why);
         }
-        if let Some(why) =
-            operator.sites(&status).await?.and_then(|sites| keeps_balance(&status, &sites, &old))
-        {
+        if let Some(why) = operator.sites().await?.and_then(|sites| keeps_balance(&status, &sites, &old)) {
             return refused(&why);
         }
         let mut heirs = heirs.map(|heirs| heirs.data).unwrap_or_default();

@@ -14,7 +14,7 @@ use crate::cli::{Global, progress};
 use crate::net::{Channel, Key};
 use crate::runtime::{self, Instant};
 use crate::types::sites::{SiteOrder, Sites};
-use crate::types::{Epoch, Level, NodeAddress, NodeId};
+use crate::types::{Epoch, NodeAddress, NodeId};
 use crate::wire::PageTopic;
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::message::{MetaReply, MetaRequest};
@@ -189,11 +189,8 @@ impl Operator {
         self.until_judged(&MetaRequest::Order(order)).await
     }
 
-    /// The sites of the cluster that has reported `status`, if it has any.
-    pub(in crate::cli) async fn sites(&mut self, status: &ClusterStatus) -> Result<Option<Sites>, Failure> {
-        if status.level < Level::SITES.0 {
-            return Ok(None);
-        }
+    /// The sites of the cluster, if it has any.
+    pub(in crate::cli) async fn sites(&mut self) -> Result<Option<Sites>, Failure> {
         match self.send(&MetaRequest::Sites(SitesRequest::Map { newer_than: Epoch(0) })).await? {
             MetaReply::Sites(SitesReply::Map(both)) => Ok(both.and_then(|both| both.1)),
             other => Err(Failure::new(format!("unexpected answer {other:?}"))),

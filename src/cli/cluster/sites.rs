@@ -140,7 +140,7 @@ impl SitesArgs {
             Some(Command::Once(command)) => command,
         };
         let status = operator.look().await?;
-        let known = operator.sites(&status).await?;
+        let known = operator.sites().await?;
         let sites = || known.as_ref().ok_or_else(|| Failure::new(NO_SITES));
         let named = |name: &str| site_named(sites()?, name);
         let order = match command {

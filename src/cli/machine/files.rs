@@ -58,7 +58,7 @@ fn require_same(file: &Path, machine: &Machine, founding: &Founding) -> Result<(
     let key = machine.servers().map(|server| server.key_file).find(|key| !key.as_os_str().is_empty());
     let loaded = machine.clone().with_key(&key.map(|key| file.with_file_name(key)).unwrap_or_default());
     let source = Source { file: Some(file.to_owned()), ..Source::default() };
-    // The files of older releases lack `pack_after`, and stay without it.
+    // A stored file may lack `pack_after`, and stays without it.
     let is_same = |there| Founding { pack_after: founding.pack_after, ..there } == *founding;
     match Machine::load(&source).map(|there| Machine { fast: None, ..there }) {
         Ok(there) if there == loaded && Founding::load(&source).is_ok_and(is_same) => Ok(()),

@@ -357,7 +357,7 @@ struct Cluster<'a> {
 /// The status and the sites. Each data server has the domain of its file, not the name of its site.
 async fn survey(operator: &mut Operator) -> Result<(ClusterStatus, Option<Sites>), Failure> {
     let mut status = operator.look().await?;
-    let sites = if status.leader.is_some() { operator.sites(&status).await? } else { None };
+    let sites = if status.leader.is_some() { operator.sites().await? } else { None };
     for data in &mut status.data {
         if let Some(domain) = sites.as_ref().and_then(|sites| sites.configured.get(&data.node)) {
             data.domain.clone_from(&domain.0);

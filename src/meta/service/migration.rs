@@ -78,11 +78,14 @@ const fn is_answered(request: &MetaRequest) -> bool {
         request,
         MetaRequest::Status | MetaRequest::Show(_) | MetaRequest::Page(_) | MetaRequest::Level
     );
+    // The audit log gets its lines about these orders too.
     let is_for_members = matches!(
         request,
         MetaRequest::Members(_)
             | MetaRequest::Machines(MachineRequest::Reserve { .. })
             | MetaRequest::Sites(SitesRequest::View | SitesRequest::Order(_))
+            | MetaRequest::NoteOrder(..)
+            | MetaRequest::NoteOutcome(..)
     );
     // The level cannot rise during a restore, so one that was interrupted must be able to end.
     let is_for_dumps = matches!(
@@ -93,7 +96,7 @@ const fn is_answered(request: &MetaRequest) -> bool {
             | MetaRequest::ExpectRestore
             | MetaRequest::Restore(_)
     );
-    // Data servers stay members, so that the leader knows which sites answer, and no repair follows the raise.
+    // Data servers stay members, so the leader knows which sites answer, and no repair follows the raise.
     let is_of_data_server = matches!(
         request,
         MetaRequest::Register { .. }
