@@ -8,7 +8,19 @@ from pathlib import Path
 
 from pykit.waiting import until
 
-from .cluster import CODED_WRITES, OBJECTS, POLICIES, SNAPSHOTS, TIERS, VERSIONS, Gateway, StoredCluster
+from .cluster import (
+    CODED_WRITES,
+    LIMITS,
+    MIRRORS,
+    OBJECTS,
+    POLICIES,
+    SNAPSHOTS,
+    TIERS,
+    VERSION_SAFEGUARDS,
+    VERSIONS,
+    Gateway,
+    StoredCluster,
+)
 
 ACL_ENTRIES = [(0x01, 7, -1), (0x02, 5, 1234), (0x04, 5, -1), (0x10, 5, -1), (0x20, 0, -1)]
 ACL = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in ACL_ENTRIES)
@@ -49,12 +61,19 @@ def write_tree(cluster: StoredCluster, name: str, key: dict[str, str]) -> None:
         write(top / "unpacked", 300)
     if cluster.level >= VERSIONS:
         os.setxattr(top / "small", "user.long", text("attribute", 20_000).encode())
+    if cluster.level >= MIRRORS:
+        _mirror(cluster, top / "source")
+    if cluster.level >= LIMITS:
+        cluster.access_key(f"{name}-limited", "--keep-locks")
+        cluster.run(f"keys s3 limit {name}-limited --bytes=20M --requests=500")
     if cluster.level >= OBJECTS:
         with closing(Gateway(cluster, key)) as s3:
             _objects(s3, f"{name}-objects")
             if cluster.level >= VERSIONS:
                 cluster.run("versioning allow /")
                 _versions(s3, f"{name}-versions")
+            if cluster.level >= VERSION_SAFEGUARDS:
+                _trashed_version(cluster, s3, f"{name}-versions")
     # From level 7 on, the log has the bytes of this write.
     write(top / "blocks", 4096, offset=8192)
     mount.stop()
@@ -116,6 +135,19 @@ def _history(cluster: StoredCluster, home: Path) -> None:
     cluster.run(f"receive {path}-received", stream)
 
 
+def _mirror(cluster: StoredCluster, source: Path) -> None:
+    source.mkdir()
+    # From level 8 on, the data of a block of this size begins in the second page of its file.
+    write(source / "file", 300_000)
+    for command in ("setup", "run --once"):
+        run_mirror(cluster, command, _in_cluster(source))
+
+
+def run_mirror(cluster: StoredCluster, command: str, source: str) -> None:
+    target = f"pohmelfs://{cluster.addresses[0]}{source}-mirrored"
+    cluster.run(f"mirror {command} {source} --to {target} --to-key", cluster.key("admin"))
+
+
 def _objects(s3: Gateway, bucket: str) -> None:
     s3.request("PUT", bucket)
     s3.request("PUT", f"{bucket}/small", "small", "x-amz-meta-colour: green")
@@ -129,3 +161,10 @@ def _versions(s3: Gateway, bucket: str) -> None:
     s3.request("PUT", f"{bucket}/locked", text("newer", 10_000), "x-amz-object-lock-legal-hold: ON")
     s3.request("PUT", f"{bucket}/deleted", "behind a marker")
     s3.request("DELETE", f"{bucket}/deleted")
+
+
+def _trashed_version(cluster: StoredCluster, s3: Gateway, bucket: str) -> None:
+    cluster.run(f"trash set /{bucket} --keep=36500d")
+    s3.request("PUT", f"{bucket}/trashed", text("trashed", 10_000))
+    version = s3.request("HEAD", f"{bucket}/trashed").partition("x-amz-version-id:")[2].split()[0]
+    s3.request("DELETE", f"{bucket}/trashed?versionId={version}")

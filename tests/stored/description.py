@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 
 from pykit.waiting import Failure
 
-from .cluster import OBJECTS, POLICIES, SNAPSHOTS, Gateway, StoredCluster
+from .cluster import LIMITS, MIRRORS, OBJECTS, POLICIES, SNAPSHOTS, VERSION_SAFEGUARDS, Gateway, StoredCluster
 
 Description = dict[str, Any]
 Facts = Iterator[tuple[str, Any]]
@@ -38,6 +38,15 @@ def describe(cluster: StoredCluster, key: dict[str, str]) -> Description:
     mount.stop()
     if cluster.level >= SNAPSHOTS:
         found.update((f"quota of {row['path']}", row) for row in cluster.rows("quota ls"))
+    if cluster.level >= MIRRORS:
+        ends = json.loads(cluster.insist("mirror status --json"))["mirrors"]
+        found["mirrors"] = sorted([end["path"], end["role"]] for end in ends)
+    if cluster.level >= LIMITS:
+        access_keys = json.loads(cluster.insist("keys s3 list --json"))
+        found.update((f"access key {row['name']}", row) for row in access_keys)
+    if cluster.level >= VERSION_SAFEGUARDS:
+        buckets = (name for name in names if name.endswith("-versions"))
+        found.update((f"trash of {name}", cluster.rows(f"trash ls /{name}")) for name in buckets)
     if cluster.level >= OBJECTS:
         with closing(Gateway(cluster, key)) as s3:
             for name in names:
