@@ -11,6 +11,7 @@ use super::source::{Source, sources};
 const PARSERS: &[(&str, &str)] = &[
     ("src/base/types/class.rs", "a user's storage class"),
     ("src/base/types/compat.rs", "the stored labels of sessions"),
+    ("src/base/wire/error.rs", "the protocol tells of a restore only by a text"),
     ("src/cli/backup/nightly/openssh.rs", "the output of `ssh -G`"),
     ("src/cli/backup/nightly/ssh.rs", "a command line for ssh"),
     ("src/cli/local_paths.rs", "a user's command line"),
