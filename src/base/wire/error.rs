@@ -468,7 +468,7 @@ pub(crate) mod tests {
             RpcError::Disconnected { peer: peer.clone(), applied: Applied::Maybe },
             RpcError::BadFrame { peer: peer.clone(), reason: reason.clone() },
             RpcError::WrongCluster { caller: ClusterId(1), server: ClusterId(2) },
-            RpcError::WrongVersion { caller: VersionRange::OURS, server: versions },
+            RpcError::WrongVersion { caller: VersionRange { first: 1, last: 2 }, server: versions },
             RpcError::Busy { peer },
             RpcError::Refused { reason: reason.clone() },
             RpcError::Stopping,

@@ -667,11 +667,11 @@ mod tests {
             levels: last.map(|last| crate::wire::status::LevelsStatus { first: 1, last }),
             ..MetaNodeStatus::default()
         };
-        let (possible, note) = levels_of(1, &[line(1, Some(2)), line(2, Some(1)), line(3, Some(2))]);
-        assert_eq!(possible, Some(1));
+        let (possible, note) = levels_of(8, &[line(1, Some(9)), line(2, Some(8)), line(3, Some(9))]);
+        assert_eq!(possible, Some(8));
         assert_eq!(note.unwrap().nodes, [NodeId(2)]);
-        let (possible, note) = levels_of(1, &[line(1, Some(2)), line(2, None)]);
+        let (possible, note) = levels_of(8, &[line(1, Some(9)), line(2, None)]);
         assert!(possible.is_none() && note.unwrap().nodes.is_empty());
-        assert_eq!(levels_of(2, &[line(1, Some(2)), line(2, Some(2))]), (Some(2), None));
+        assert_eq!(levels_of(9, &[line(1, Some(9)), line(2, Some(9))]), (Some(9), None));
     }
 }

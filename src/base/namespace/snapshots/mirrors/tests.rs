@@ -473,31 +473,28 @@ fn a_source_into_which_another_end_has_moved_is_not_sealed() {
     }
 }
 
-/// A switch would lose what such a mount has not stored, and such a gateway would publish the new target.
+/// A switch would lose what such a mount has not stored.
 /// With keys, a label begins with its key.
 #[test]
-fn a_lapsed_mount_and_any_old_client_are_doubtful() {
-    for (label, version, has_lapsed, is_doubtful) in [
-        ("mount at /m on a", "0.7.0", true, true),
-        ("key 7: mount at /m on a", "0.7.0", true, true),
-        ("mount at /m on a", "0.7.0", false, false),
-        ("mount at /m on a", "0.6.0", false, true),
-        ("backup", "0.6.0", true, false),
-        ("pohmelfs s3 17 on a", "0.6.0", false, true),
-        ("key 7: pohmelfs 17 on a", "0.5.0", false, true),
-        ("pohmelfs s3 17 on a", "0.7.0", false, false),
+fn only_a_lapsed_mount_is_doubtful() {
+    for (label, has_lapsed, is_doubtful) in [
+        ("mount at /m on a", true, true),
+        ("key 7: mount at /m on a", true, true),
+        ("mount at /m on a", false, false),
+        ("backup", true, false),
+        ("pohmelfs s3 17 on a", false, false),
     ] {
         let (mut bench, [_, end, ..]) = tree(false);
         let opened = bench.update(Update::OpenSession(OpenSession { ttl_ms: 9_000, label: label.into() }));
         let Ok(UpdateReply::Session { session, .. }) = opened else { panic!("{opened:?}") };
         bench.session = session;
-        let client = sessions::ClientInfo { version: version.into(), ..Default::default() };
+        let client = sessions::ClientInfo::default();
         let resume = sessions::Resume { client, earlier: vec![], unanswered: vec![], open: vec![] };
         bench.update(Update::Session(Box::new(sessions::SessionUpdate::Resume(resume)))).unwrap();
         if has_lapsed {
             bench.command(Op::Sessions(sessions::SessionStep::Lapse { session, files: vec![] })).unwrap();
         }
         let PastAnswer::Unstored(found) = ask(&bench, &PastQuery::Unstored(end)) else { panic!("no answer") };
-        assert_eq!(found.doubtful.len(), usize::from(is_doubtful), "{label} {version}");
+        assert_eq!(found.doubtful.len(), usize::from(is_doubtful), "{label}");
     }
 }
