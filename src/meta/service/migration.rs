@@ -91,6 +91,7 @@ const fn is_answered(request: &MetaRequest) -> bool {
     let is_for_dumps = matches!(
         request,
         MetaRequest::Dump(_)
+            | MetaRequest::Progress
             | MetaRequest::Backup(_)
             | MetaRequest::Order(Order::Files(FilesOrder::Dumping))
             | MetaRequest::ExpectRestore
