@@ -6,8 +6,10 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 from pykit.namespaces import become_init
 from pykit.waiting import STEP_PATIENCE, Failure, eventually, until
@@ -33,6 +35,7 @@ def expect_stored_level(cluster: StoredCluster) -> None:
     if cluster.level < SERVED:
         until("the advice of the status", lambda: "cluster upgrade" in cluster.attempt("status").stdout)
         cluster.expect_refusal("cluster upgrade", "fs ls /")
+        cluster.insist("dump", cluster.state / "before-the-upgrade.dump")
 
 
 def upgrade(cluster: StoredCluster, newest: int) -> None:
@@ -116,9 +119,14 @@ def check_killed(cluster: StoredCluster, when: str) -> None:
 
 
 def expect_one_state(cluster: StoredCluster) -> None:
+    def dump_from(address: str) -> Any:
+        file = cluster.state / f"{address}.dump"
+        return json.loads(cluster.insist("dump --as-it-is --json --from", address, file))
+
     def hashes_at_one_index() -> set[str] | None:
-        command = "dump --as-it-is --json --from"
-        dumps = [json.loads(cluster.insist(command, at, cluster.state / DUMP)) for at in cluster.addresses]
+        # All are asked at once, because background work goes on appending entries.
+        with ThreadPoolExecutor() as threads:
+            dumps = list(threads.map(dump_from, cluster.addresses))
         if len({dump["index"] for dump in dumps}) > 1:
             return None
         return {dump["state_hash"] for dump in dumps}
