@@ -225,13 +225,11 @@ impl Memory {
         Ok(Entry { inode: id, generation: 0, attr, entry_ttl: self.ttl, attr_ttl: self.ttl })
     }
 
-    fn changed(&self, parent: u64, name: &Bytes, inode: Option<u64>) {
+    fn changed(&self, parent: u64, name: &Bytes) {
         if let Some(notifier) = &self.notifier {
             let name = name.clone();
-            let sent = notifier.send(match inode {
-                Some(inode) => Notification::Deleted { parent, inode, name },
-                None => Notification::Entry { parent, name },
-            }) && notifier.send(Notification::Inode { inode: parent, pages: Some((0, 0)) });
+            let sent = notifier.send(Notification::Entry { parent, name })
+                && notifier.send(Notification::Inode { inode: parent, pages: Some((0, 0)) });
             assert!(sent, "the queue of notifications is full");
         }
     }
@@ -346,13 +344,13 @@ impl Memory {
                 Ok(Answer::Create(self.entry(&mut state, id)?, self.opened(id)))
             }
             Op::Unlink { name } => {
-                let id = state.remove(parent, name, false)?;
-                self.changed(parent, name, Some(id));
+                state.remove(parent, name, false)?;
+                self.changed(parent, name);
                 Ok(Answer::Done)
             }
             Op::Rmdir { name } => {
-                let id = state.remove(parent, name, true)?;
-                self.changed(parent, name, Some(id));
+                state.remove(parent, name, true)?;
+                self.changed(parent, name);
                 Ok(Answer::Done)
             }
             Op::Rename { name, new_parent, new_name, flags } => {
@@ -367,8 +365,8 @@ impl Memory {
                 state.get(parent)?.entries.remove(name);
                 state.get(*new_parent)?.entries.insert(new_name.clone(), id);
                 state.get(id)?.parent = *new_parent;
-                self.changed(parent, name, None);
-                self.changed(*new_parent, new_name, None);
+                self.changed(parent, name);
+                self.changed(*new_parent, new_name);
                 Ok(Answer::Done)
             }
             Op::Link { target, name } => {

@@ -162,8 +162,6 @@ layouts! {
     StoreOut = 24 { inode: u64, offset: u64, len: u32, padding: u32 }
     /// Notification: drop a cached name.
     InvalEntryOut = 16 { parent: u64, name_len: u32, flags: u32 }
-    /// Notification: the name of the inode `child` was removed from the directory `parent`.
-    DeleteOut = 24 { parent: u64, child: u64, name_len: u32, padding: u32 }
 
     /// The header of each ring entry: header of the request or answer, header of the operation, and the rest.
     RingHeader = 288 { in_out: [u8; 128], op: [u8; 128], entry: RingEntry }
@@ -270,8 +268,6 @@ pub mod set {
 pub mod open {
     pub const DIRECT_IO: u32 = 1 << 0;
     pub const KEEP_CACHE: u32 = 1 << 1;
-    pub const NONSEEKABLE: u32 = 1 << 2;
-    pub const CACHE_DIR: u32 = 1 << 3;
     pub const NO_FLUSH: u32 = 1 << 5;
     pub const PARALLEL_DIRECT_WRITES: u32 = 1 << 6;
 }
@@ -296,7 +292,6 @@ pub mod notify {
     pub const INVAL_INODE: i32 = 2;
     pub const INVAL_ENTRY: i32 = 3;
     pub const STORE: i32 = 4;
-    pub const DELETE: i32 = 6;
     pub const PRUNE: i32 = 9;
 }
 

@@ -123,10 +123,6 @@ pub struct OpenFlags {
     pub direct_io: bool,
     /// Keep the cached contents of the file. Otherwise the kernel drops them at the open.
     pub keep_cache: bool,
-    /// Cache the entries of the open directory.
-    pub cache_dir: bool,
-    /// The file has no position, so `lseek` fails.
-    pub nonseekable: bool,
     /// Send no [flush](super::Op::Flush) when a descriptor is closed.
     pub no_flush: bool,
     /// Allow simultaneous direct writes to the file.

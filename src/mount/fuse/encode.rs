@@ -195,13 +195,10 @@ fn statx_out(attr: &Attr, ttl: Duration) -> abi::StatxOut {
 }
 
 fn open_out(opened: Opened) -> abi::OpenOut {
-    let OpenFlags { direct_io, keep_cache, cache_dir, nonseekable, no_flush, parallel_direct_writes } =
-        opened.flags;
+    let OpenFlags { direct_io, keep_cache, no_flush, parallel_direct_writes } = opened.flags;
     let bits = [
         (direct_io, open::DIRECT_IO),
         (keep_cache, open::KEEP_CACHE),
-        (cache_dir, open::CACHE_DIR),
-        (nonseekable, open::NONSEEKABLE),
         (no_flush, open::NO_FLUSH),
         (parallel_direct_writes, open::PARALLEL_DIRECT_WRITES),
     ];

@@ -87,9 +87,6 @@ pub fn negotiate(body: &[u8], options: &Options, rings: bool, page_len: u32) -> 
         offered |= u64::from(more.flags2) << 32;
     }
     let mut wanted = WANTED;
-    if options.writeback_cache {
-        wanted |= cap::WRITEBACK_CACHE;
-    }
     if rings {
         wanted |= cap::OVER_IO_URING;
     }

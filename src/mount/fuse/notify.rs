@@ -38,15 +38,6 @@ pub enum Notification {
         /// The name.
         name: Bytes,
     },
-    /// Like `Entry`, for a name that was removed. Programs that watch the directory are informed.
-    Deleted {
-        /// The directory.
-        parent: u64,
-        /// The inode that had the name.
-        inode: u64,
-        /// The name.
-        name: Bytes,
-    },
 }
 
 /// A request to drop pages of an inode. Its caller waits until they are dropped.

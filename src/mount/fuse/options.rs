@@ -81,9 +81,6 @@ pub struct Options {
     /// How far the kernel reads ahead, in KiB. Default: 128, because each fault in a mapping fetches this
     /// much, and the client reads further ahead by itself. Only root can set it.
     pub read_ahead_kb: u32,
-    /// Let the kernel collect writes, and manage size and times itself meanwhile. Default: no, because other
-    /// mounts must see an append when the call returns.
-    pub writeback_cache: bool,
     /// Whether all reads and writes bypass the kernel's cache. Default: if the kernel can still map such
     /// files shared (Linux 6.6 and newer).
     pub direct_io: Option<bool>,
@@ -161,7 +158,6 @@ impl Default for Options {
                 .unwrap_or(u16::MAX)
                 .clamp(64, 512),
             read_ahead_kb: 128,
-            writeback_cache: false,
             direct_io: None,
             reader_count: crate::runtime::processor_count().clamp(2, 8),
             ring_depth: 1024,
