@@ -14,8 +14,8 @@ use crate::net::{Channel, ChannelOptions, Handler, Limits, PeerInfo, Reply, Requ
 use crate::runtime::{Tasks, timeout};
 use crate::types::summary::{IdRange, Summary};
 use crate::types::{
-    BlockId, BlockRef, Checksum, ClusterId, ClusterMap, DataNode, Epoch, Group, GroupId, NodeAddress, NodeId,
-    NodeState, Orders, QueryReply, SessionId, Timestamp, Unreferenced, codec,
+    BlockId, BlockRef, Checksum, ClusterId, ClusterMap, DataNode, Epoch, Group, GroupId, Job, NodeAddress,
+    NodeId, NodeState, Orders, QueryReply, SessionId, Timestamp, Unreferenced, codec,
 };
 use crate::wire::background::{BackgroundReply, BackgroundRequest, RangeSummary};
 use crate::wire::history::{HistoryReply, HistoryRequest, Mark};
@@ -48,6 +48,8 @@ pub(super) struct Namespace {
     pub(super) down: bool,
     /// If true, each data server is told that its blocks belong on the other data servers.
     pub(super) is_elsewhere: bool,
+    /// The jobs that an operator has paused.
+    pub(super) paused: BTreeSet<Job>,
 }
 
 impl Namespace {
@@ -217,7 +219,7 @@ impl Door {
             MetaRequest::Report(_) => MetaReply::Duties(Duties {
                 compare_at: Epoch(0),
                 rate_max: Orders::default().rate_max,
-                paused: BTreeSet::new(),
+                paused: n.paused.clone(),
             }),
             MetaRequest::Background(BackgroundRequest::IsRateAuto) => {
                 MetaReply::Background(BackgroundReply::IsRateAuto(false))

@@ -71,13 +71,15 @@ async fn a_catch_up_counts_and_fetches_more_blocks_than_its_queue_holds() {
     (0..30).for_each(|index| fake.refer(block(index, 100).0));
     let first = with_blocks(config(101, place.path(), &[&fake.address]), 29).await;
     first.registered().await;
+    fake.namespace.lock().paused.insert(Job::CatchUp);
     let second = DataServer::start_plain(config(102, place.path(), &[&fake.address])).await.unwrap();
     let core = second.core();
     core.catch_up.obey(&[Job::CatchUp].into());
     second.caught_up().await;
     assert_eq!((core.load().lacking, core.catch_up.progress().left_count), (30, 30));
     assert_eq!(core.whole.lock().comparison, None);
-    core.catch_up.obey(&[].into());
+    fake.namespace.lock().paused.clear();
+    second.wait_for("the end of the pause", |core| (!core.catch_up.is_paused()).then_some(())).await;
     second.caught_up().await;
     assert_eq!(second.stored().len(), 29);
     assert_eq!(catch_up::pass(core).await.unwrap().failed, 1);

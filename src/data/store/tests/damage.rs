@@ -76,7 +76,7 @@ fn a_small_read_of_a_large_block_verifies_its_pages_and_no_others() {
     for page in [1_u32, 15, 16, 17, 62] {
         let start = page * 4096;
         let end = (page + 1) * 4096;
-        disk.flip(&file, 512 + start as usize + 9, 4);
+        disk.flip(&file, 4096 + start as usize + 9, 4);
         for (from, to) in [(start - 4096, start), (start - 1, start), (end, end + 4096), (end + 5, end + 6)] {
             assert_eq!(store.get(block, from..to).unwrap(), data[from as usize..to as usize]);
         }
@@ -84,7 +84,7 @@ fn a_small_read_of_a_large_block_verifies_its_pages_and_no_others() {
             let error = store.get(block, range).unwrap_err();
             std::assert_matches!(error, StoreError::BlockCorrupt { fault: CopyFault::Checksum, .. });
         }
-        disk.flip(&file, 512 + start as usize + 9, 4);
+        disk.flip(&file, 4096 + start as usize + 9, 4);
     }
 }
 
@@ -96,6 +96,7 @@ fn a_block_is_read_and_verified_without_a_good_page_table() {
     let disk = Arc::new(MemoryDisk::new());
     let store = open(&disk, config(Spread::Spread, 1)).unwrap();
     put(&store, block, &data).unwrap();
+    repack(&store, block, &data);
     let file = block_file(&disk, "/a");
     let reads_right = || {
         for start in (0..295_000_u32).step_by(4093) {

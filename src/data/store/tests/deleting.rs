@@ -21,7 +21,8 @@ fn a_failed_repair_leaves_the_only_copy() {
         let disk = plain_disk();
         let store = open(&disk, config(Spread::Spread, 1)).unwrap();
         let block = stored(&store, 1, LEN);
-        disk.flip(&block_file(&disk, "/a"), 512 + LEN, 1);
+        // The page table begins here.
+        disk.flip(&block_file(&disk, "/a"), 512, 1);
         let before = disk.calls();
         disk.fail_call(call, Errno::IO);
         let verified = store.verify(block.id);

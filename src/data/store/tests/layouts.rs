@@ -1,7 +1,6 @@
 //! What a short read costs in each layout of a block's file, and what damage does to an aligned file.
 
 use super::*;
-use crate::store::format::BlockHead;
 use crate::store::{CopyFault, Disk};
 use crate::types::BLOCK_LEN_MAX;
 
@@ -17,9 +16,7 @@ fn stored(len: usize, is_aligned: bool, count: u8) -> (Arc<MemoryDisk>, BlockSto
     let data = bytes_of(id(1, 1), len);
     put(&store, id(1, 1), &data).unwrap();
     if !is_aligned {
-        // A directory may hold large blocks in the packed layout, which no put writes.
-        let parts = std::slice::from_ref(&data);
-        store.directories[0].write(&BlockHead::of_parts(id(1, 1), parts).unwrap(), parts).unwrap();
+        repack(&store, id(1, 1), &data);
     }
     (disk, store, data)
 }

@@ -81,6 +81,13 @@ pub(super) fn put(store: &BlockStore, id: BlockId, data: &Bytes) -> Result<super
     store.put(id, Checksum::of(data), data)
 }
 
+/// Gives the copy in the first directory the packed layout. Stored large blocks may have it, but no put
+/// writes it for them.
+fn repack(store: &BlockStore, id: BlockId, data: &Bytes) {
+    let parts = std::slice::from_ref(data);
+    store.directories[0].write(&super::format::BlockHead::of_parts(id, parts).unwrap(), parts).unwrap();
+}
+
 /// The path of the only block file in the data directory `dir`.
 pub(super) fn block_file(disk: &MemoryDisk, dir: &str) -> PathBuf {
     let files = disk.files_below(&Path::new(dir).join("blocks"));

@@ -40,11 +40,11 @@ fn a_further_short_read_of_a_block_is_one_call_to_the_disk() {
 fn an_open_file_hides_neither_damage_nor_loss() {
     let (disk, store, block) = with_open_block();
     let file = block_file(&disk, "/a");
-    disk.flip(&file, 1000, 1);
+    disk.flip(&file, 4096 + 500, 1);
     (0..2).for_each(|_| read(&store, block));
     assert_eq!(store.counters().mended_count, 1);
     // Reads take the header and the table from memory, but a verification does not.
-    for at in [20, 512 + LEN] {
+    for at in [20, 512] {
         disk.flip(&file, at, 1);
         assert_eq!(store.verify(block).unwrap().mended_count, 1);
         assert!(!has_open_file(&store), "the replaced file is closed");
