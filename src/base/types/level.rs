@@ -21,6 +21,8 @@ pub struct Level(pub u16);
 impl Level {
     /// The level of a state that has no record of its level.
     pub const FIRST: Self = Self(1);
+    /// From this level on, a cluster may have a label.
+    pub const LABELS: Self = Self(2);
     /// From this level on, a session may claim the files that it writes.
     pub const CLAIMS: Self = Self(3);
     /// From this level on, the cluster revokes keys and signs tokens.
@@ -47,8 +49,6 @@ impl Level {
     /// From this level on, the trash knows who has removed a name and why, and quotas count links and
     /// extended attributes.
     pub const ACCOUNTS: Self = Self(5);
-    /// From this level on, several sessions may claim ranges of one file, and a create may carry a batch.
-    pub const SHARING: Self = Self(5);
     /// From this level on, directories can be watched.
     pub const FEED: Self = Self(5);
     /// From this level on, a directory that a watcher, a key or a mount depends on outlives its last object,
@@ -83,12 +83,8 @@ impl Level {
     pub const AUDIT: Self = Self(7);
     /// From this level on, audits learn how orders end, and their logs report their progress.
     pub const AUDIT_OUTCOMES: Self = Self(8);
-    /// From this level on, mounts report their fences.
-    pub const FENCES: Self = Self(7);
     /// From this level on, a session may claim the locks of a file.
     pub const LOCK_CLAIMS: Self = Self(7);
-    /// From this level on, a session may retain locks that keep out only other sessions.
-    pub const RETAINED_LOCKS: Self = Self(8);
     /// From this level on, a change of very many extents takes several commands.
     pub const LONG_EDITS: Self = Self(6);
     /// From this level on, the state lists what each session has claimed or taken, and the leader asks
@@ -100,8 +96,6 @@ impl Level {
     pub const MACHINES: Self = Self(6);
     /// From this level on, a restore keeps the two sites of its dump if they fit the new voters.
     pub const RESTORED_SITES: Self = Self(8);
-    /// From this level on, a session may declare its kind.
-    pub const SESSION_KINDS: Self = Self(8);
     /// From this level on, all staged extents are counted, and the extents of snapshots can be rewritten.
     pub const OLD_EXTENTS: Self = Self(8);
     /// From this level on, keys and access keys may have limits. A client that knows it keeps to them itself.

@@ -10,7 +10,7 @@
 use super::feed::FeedUpdate;
 use super::mirrors::MirrorStep;
 use super::object_versions::{Amendment, Delete, LockChange, VersionsUpdate};
-use super::objects::{AccessKey, AccessKeyUpdate, Body, KEY_LEN_MAX, Note, ObjectUpdate, Put};
+use super::objects::{AccessKey, Body, KEY_LEN_MAX, ObjectUpdate, Put};
 use super::seals::SealUpdate;
 use super::sessions::SessionUpdate;
 use super::snapshots::SnapshotUpdate;
@@ -105,108 +105,105 @@ impl Update {
         use Space::{Grows, Stays};
 
         let (level, space, need, delivery, reach, payload) = match self {
-            Self::Make(make) => (1, Grows, Write, Logged, makes(make), Plain(make.content.len())),
+            Self::Make(make) => (8, Grows, Write, Logged, makes(make), Plain(make.content.len())),
             Self::SetAttrs(set) => match set.set {
                 // This changes nothing. A client sends it to learn the outcome of an earlier update.
                 SetAttr { mode: None, uid: None, gid: None, size: None, atime: None, mtime: None } => {
-                    (1, Stays, Read, Logged, reads(set.inode, Use::Walk(&[])), Plain(0))
+                    (8, Stays, Read, Logged, reads(set.inode, Use::Walk(&[])), Plain(0))
                 }
-                SetAttr { size: Some(_), .. } => (1, Stays, Write, Logged, writes(set.inode), Plain(0)),
-                SetAttr { size: None, .. } => (1, Stays, Write, Logged, changes(set.inode), Plain(0)),
+                SetAttr { size: Some(_), .. } => (8, Stays, Write, Logged, writes(set.inode), Plain(0)),
+                SetAttr { size: None, .. } => (8, Stays, Write, Logged, changes(set.inode), Plain(0)),
             },
             Self::Link(link) => {
                 let reach = Reach { names: [Some((link.parent, &link.name)), None], ..changes(link.inode) };
-                (1, Grows, Write, Logged, reach, Plain(0))
+                (8, Grows, Write, Logged, reach, Plain(0))
             }
-            Self::Unlink(unlink) => (1, Stays, Write, Logged, removes(unlink), Plain(0)),
-            Self::UnlinkBy(unlink, _) => (5, Stays, Write, Logged, removes(unlink), Plain(0)),
-            Self::Rename(rename) => (1, Stays, Write, Logged, moves(rename), Plain(0)),
+            Self::Unlink(unlink) => (8, Stays, Write, Logged, removes(unlink), Plain(0)),
+            Self::UnlinkBy(unlink, _) => (8, Stays, Write, Logged, removes(unlink), Plain(0)),
+            Self::Rename(rename) => (8, Stays, Write, Logged, moves(rename), Plain(0)),
             Self::SetXattr(set) => {
-                (1, Grows, Write, Logged, changes(set.inode), Plain(set.name.len() + set.value.len()))
+                (8, Grows, Write, Logged, changes(set.inode), Plain(set.name.len() + set.value.len()))
             }
-            Self::RemoveXattr(old) => (1, Stays, Write, Logged, changes(old.inode), Plain(old.name.len())),
+            Self::RemoveXattr(old) => (8, Stays, Write, Logged, changes(old.inode), Plain(old.name.len())),
             Self::Publish(publish) => {
                 let space = if publish.extents.is_empty() { Stays } else { Grows };
-                (1, space, Write, Logged, writes(publish.inode), Extents(publish.extents.as_slice()))
+                (8, space, Write, Logged, writes(publish.inode), Extents(publish.extents.as_slice()))
             }
             Self::PublishInline(new) => {
-                (7, Grows, Write, Sent, writes(new.inode), Extents(new.extents.as_slice()))
+                (8, Grows, Write, Sent, writes(new.inode), Extents(new.extents.as_slice()))
             }
             Self::Range(range) => {
                 let frees = matches!(range.mode, FallocateMode::Punch | FallocateMode::Collapse);
-                (1, if frees { Stays } else { Grows }, Write, Logged, writes(range.inode), Plain(0))
+                (8, if frees { Stays } else { Grows }, Write, Logged, writes(range.inode), Plain(0))
             }
-            Self::OpenSession(open) => (1, Stays, Read, Sent, NOTHING, Plain(open.label.len())),
+            Self::OpenSession(open) => (8, Stays, Read, Sent, NOTHING, Plain(open.label.len())),
             // A session may always give up its own locks.
             Self::CloseSession | Self::Unlock(_) | Self::CancelLock(_) => {
-                (1, Stays, Read, Insisted, NOTHING, Plain(0))
+                (8, Stays, Read, Insisted, NOTHING, Plain(0))
             }
             Self::Lock(lock) => {
                 // Linux allows shared locks and all `flock` locks on a file that is open only for reading.
                 let writes = lock.write && !matches!(lock.owner.kind, LockKind::Flock);
                 let reach = Reach { locked: Some(lock.inode), ..NOTHING };
-                (1, Stays, if writes { Write } else { Read }, Sent, reach, Plain(0))
+                (8, Stays, if writes { Write } else { Read }, Sent, reach, Plain(0))
             }
             Self::MakeUnnamed(make) => {
                 let reach = Reach { makes: true, ..reads(make.parent, Use::Checked) };
-                (1, Grows, Write, Sent, reach, Plain(0))
+                (8, Grows, Write, Sent, reach, Plain(0))
             }
-            Self::Clone(clone) => (1, Grows, Write, Sent, copies(clone.from, clone.to), Plain(0)),
-            Self::SetLabel(set) => (2, Stays, Admin, Sent, NOTHING, Plain(set.label.len())),
+            Self::Clone(clone) => (8, Grows, Write, Sent, copies(clone.from, clone.to), Plain(0)),
+            Self::SetLabel(set) => (8, Stays, Admin, Sent, NOTHING, Plain(set.label.len())),
             Self::RenameWithWhiteout(rename) => {
-                (3, Grows, Write, Sent, Reach { makes: true, ..moves(rename) }, Plain(0))
+                (8, Grows, Write, Sent, Reach { makes: true, ..moves(rename) }, Plain(0))
             }
-            Self::Claim { inode, .. } => (3, Stays, Write, Logged, writes(*inode), Plain(0)),
+            Self::Claim { inode, .. } => (8, Stays, Write, Logged, writes(*inode), Plain(0)),
             Self::MakeClaimed { make, .. } => {
-                (3, Grows, Write, Logged, makes(make), Plain(make.content.len()))
+                (8, Grows, Write, Logged, makes(make), Plain(make.content.len()))
             }
             Self::ClaimRanges(inode, step) => return of_claim(*inode, step),
             Self::MakeDelegated { batch, make, .. } => {
-                (5, Stays, WholeWrite, Sent, makes(make), Payload::Delegation(batch))
+                (8, Stays, WholeWrite, Sent, makes(make), Payload::Delegation(batch))
             }
             Self::CloneDelegated { batch, clone } => {
                 (8, Stays, WholeWrite, Sent, reads(clone.from, Use::Read), Payload::Delegation(batch))
             }
             Self::Delegation(update) => match update {
                 DelegationUpdate::Take { .. } => {
-                    (3, Grows, WholeWrite, Sent, NOTHING, Payload::Delegation(update))
+                    (8, Grows, WholeWrite, Sent, NOTHING, Payload::Delegation(update))
                 }
                 DelegationUpdate::Batch { .. } => {
-                    (3, Stays, WholeWrite, Sent, NOTHING, Payload::Delegation(update))
+                    (8, Stays, WholeWrite, Sent, NOTHING, Payload::Delegation(update))
                 }
             },
-            Self::UnlinkMany(unlinks) => (3, Stays, Write, Sent, NOTHING, Unlinks(unlinks.as_slice())),
-            Self::Accessed(reads) => (3, Stays, Write, Sent, NOTHING, Reads(reads.as_slice())),
+            Self::UnlinkMany(unlinks) => (8, Stays, Write, Sent, NOTHING, Unlinks(unlinks.as_slice())),
+            Self::Accessed(reads) => (8, Stays, Write, Sent, NOTHING, Reads(reads.as_slice())),
             Self::Space(update) => return of_space(update),
             Self::Snapshot(update) => return of_snapshot(update),
-            Self::Resend(resend) => (4, Stays, WholeWrite, Sent, NOTHING, Payload::Resend(resend)),
+            Self::Resend(resend) => (8, Stays, WholeWrite, Sent, NOTHING, Payload::Resend(resend)),
             Self::Replace(replace) => match &replace.contents {
                 NewContents::Extents { extents, size } => {
                     let space = if *size == 0 { Stays } else { Grows };
-                    (4, space, Write, Sent, writes(replace.inode), Extents(extents.as_slice()))
+                    (8, space, Write, Sent, writes(replace.inode), Extents(extents.as_slice()))
                 }
-                NewContents::Of(from) => (4, Grows, Write, Sent, copies(*from, replace.inode), Plain(0)),
+                NewContents::Of(from) => (8, Grows, Write, Sent, copies(*from, replace.inode), Plain(0)),
             },
             Self::Object(update) => return of_object(update),
             Self::Versions(update) => return of_versions(update),
-            Self::AccessKey(AccessKeyUpdate::AddKeepingLocks(_)) => {
-                (8, Stays, Admin, Sent, NOTHING, Plain(AccessKey::LEN_MAX))
-            }
-            Self::AccessKey(_) => (4, Stays, Admin, Sent, NOTHING, Plain(AccessKey::LEN_MAX)),
+            Self::AccessKey(_) => (8, Stays, Admin, Sent, NOTHING, Plain(AccessKey::LEN_MAX)),
             Self::Session(update) => return of_session(update),
-            Self::Feed(FeedUpdate::Mark(dir)) => (5, Stays, Read, Sent, reads(*dir, Use::Read), Plain(0)),
-            Self::Feed(FeedUpdate::Pin(dir)) => (6, Stays, Read, Sent, reads(*dir, Use::Read), Plain(0)),
-            Self::Feed(FeedUpdate::Audit(dir)) => (7, Stays, Admin, Sent, reads(*dir, Use::Read), Plain(0)),
+            Self::Feed(FeedUpdate::Mark(dir)) => (8, Stays, Read, Sent, reads(*dir, Use::Read), Plain(0)),
+            Self::Feed(FeedUpdate::Pin(dir)) => (8, Stays, Read, Sent, reads(*dir, Use::Read), Plain(0)),
+            Self::Feed(FeedUpdate::Audit(dir)) => (8, Stays, Admin, Sent, reads(*dir, Use::Read), Plain(0)),
             Self::Feed(FeedUpdate::Logged(log)) => (8, Stays, Admin, Sent, NOTHING, Plain(log.name.len())),
             Self::Feed(FeedUpdate::Closed(files)) => {
-                (5, Stays, Read, Sent, NOTHING, Plain(size_of_val(files.as_slice())))
+                (8, Stays, Read, Sent, NOTHING, Plain(size_of_val(files.as_slice())))
             }
         };
         Description { level: Level(level), space, need, delivery, reach, payload }
     }
 
-    /// The format level that a program must know to apply this update. New variants belong to the newest
-    /// level.
+    /// The format level from which a leader proposes this update. A cluster takes none below
+    /// [`Level::SERVED`], so no row has a lower one. New variants belong to the newest level.
     #[must_use]
     pub const fn level(&self) -> Level {
         self.describe().level
@@ -292,11 +289,6 @@ impl Update {
 }
 
 const fn of_claim(inode: InodeId, step: &RangeClaim) -> Description<'_> {
-    let level = if matches!(step, RangeClaim::CheckRanges { .. } | RangeClaim::Yield { .. }) {
-        Level::GRACE
-    } else {
-        Level::SHARING
-    };
     let payload = Payload::Plain(match step {
         RangeClaim::Change { ranges, .. } | RangeClaim::CheckRanges { ranges, .. } => {
             size_of_val(ranges.as_slice())
@@ -304,7 +296,7 @@ const fn of_claim(inode: InodeId, step: &RangeClaim) -> Description<'_> {
         RangeClaim::Begin { .. } | RangeClaim::Check { .. } | RangeClaim::Yield { .. } => 0,
     });
     Description {
-        level,
+        level: Level::SERVED,
         space: Space::Stays,
         need: Need::Write,
         delivery: Delivery::Sent,
@@ -327,14 +319,7 @@ const fn of_session(update: &SessionUpdate) -> Description<'_> {
         SessionUpdate::Evict { .. } => (Need::Admin, NOTHING),
     };
     let payload = Payload::Sessions(update);
-    let level = match update {
-        SessionUpdate::Resume(_) | SessionUpdate::Forget(_) | SessionUpdate::Evict { .. } => Level::LAPSES,
-        SessionUpdate::Fences(_) => Level::FENCES,
-        SessionUpdate::ClaimLocks(_) | SessionUpdate::ReturnLocks { .. } => Level::LOCK_CLAIMS,
-        SessionUpdate::RetainLocks { .. } => Level::RETAINED_LOCKS,
-        SessionUpdate::DeclareKind(_) => Level::SESSION_KINDS,
-    };
-    Description { level, space: Space::Stays, need, delivery: Delivery::Sent, reach, payload }
+    Description { level: Level::SERVED, space: Space::Stays, need, delivery: Delivery::Sent, reach, payload }
 }
 
 const fn of_space(update: &SpaceUpdate) -> Description<'_> {
@@ -353,14 +338,12 @@ const fn of_space(update: &SpaceUpdate) -> Description<'_> {
         SpaceUpdate::RestoreMarker { dir, .. } => (Space::Grows, Need::Write, changes(*dir), 0),
         SpaceUpdate::PublishAccepted(publish) => (Space::Grows, Need::Write, writes(publish.inode), 0),
     };
-    let (level, payload) = if let SpaceUpdate::PublishAccepted(publish) = update {
-        (Level::ACCOUNTS, Payload::Extents(publish.extents.as_slice()))
-    } else if matches!(update, SpaceUpdate::RestoreMarker { .. }) {
-        (Level::ACCOUNTS, Payload::Plain(len))
+    let payload = if let SpaceUpdate::PublishAccepted(publish) = update {
+        Payload::Extents(publish.extents.as_slice())
     } else {
-        (Level::SAFEGUARDS, Payload::Plain(len))
+        Payload::Plain(len)
     };
-    Description { level, space, need, delivery: Delivery::Sent, reach, payload }
+    Description { level: Level::SERVED, space, need, delivery: Delivery::Sent, reach, payload }
 }
 
 const fn of_object(update: &ObjectUpdate) -> Description<'_> {
@@ -374,13 +357,14 @@ const fn of_object(update: &ObjectUpdate) -> Description<'_> {
         ObjectUpdate::Sort(_) => (Space::Grows, NOTHING, Payload::Plain(0)),
         ObjectUpdate::Clear(name, _) => (Space::Stays, removes(name), Payload::Plain(0)),
     };
-    let is_later = match update {
-        ObjectUpdate::Copy(..) | ObjectUpdate::Clear(..) | ObjectUpdate::Note(_, Note::Settled, _) => true,
-        ObjectUpdate::Put(put) => has_settled(put),
-        ObjectUpdate::Remove { .. } | ObjectUpdate::Note(..) | ObjectUpdate::Sort(_) => false,
-    };
-    let level = if is_later { Level::OBJECTS_KEEP } else { Level(4) };
-    Description { level, space, need: Need::WholeWrite, delivery: Delivery::Sent, reach, payload }
+    Description {
+        level: Level::SERVED,
+        space,
+        need: Need::WholeWrite,
+        delivery: Delivery::Sent,
+        reach,
+        payload,
+    }
 }
 
 /// `WholeWrite` here also needs an admin's key (`meta/rights/locks`). `Admin` would make a change an order.
@@ -430,21 +414,7 @@ const fn of_versions(update: &VersionsUpdate) -> Description<'_> {
             (Stays, WholeWrite, reads(*dir, Use::Checked), Plain(0))
         }
     };
-    let is_later =
-        matches!(update, VersionsUpdate::StrengthenLock(..) | VersionsUpdate::Amend(Amendment::Owner { .. }));
-    let level = if is_later { Level::VERSION_SAFEGUARDS } else { Level::VERSIONS };
-    Description { level, space, need, delivery: Delivery::Sent, reach, payload }
-}
-
-const fn has_settled(put: &Put) -> bool {
-    let mut notes = put.notes.as_slice();
-    while let [(note, _), rest @ ..] = notes {
-        if matches!(note, Note::Settled) {
-            return true;
-        }
-        notes = rest;
-    }
-    false
+    Description { level: Level::SERVED, space, need, delivery: Delivery::Sent, reach, payload }
 }
 
 const NOTHING: Reach<'static> =
@@ -454,25 +424,21 @@ const fn of_snapshot(update: &SnapshotUpdate) -> Description<'_> {
     use SnapshotUpdate::{
         BeginRebuild, Create, FinishRebuild, ForceRemove, Hold, Inherit, MarkSent, Mirror, Remove, Schedule,
     };
-    let (level, space, need, reach) = match update {
-        Create(new) => (4, Space::Grows, Need::Write, reads(new.dir, Use::Checked)),
-        Remove { dir, .. } | MarkSent { dir, .. } => {
-            (4, Space::Stays, Need::Write, reads(*dir, Use::Checked))
-        }
-        Schedule(dir, _) => (4, Space::Stays, Need::Admin, reads(*dir, Use::Checked)),
-        ForceRemove(_) | Hold(..) => (4, Space::Stays, Need::Admin, NOTHING),
-        BeginRebuild(new) | FinishRebuild(new) => {
-            (5, Space::Grows, Need::Write, reads(new.dir, Use::Checked))
-        }
+    let (space, need, reach) = match update {
+        Create(new) => (Space::Grows, Need::Write, reads(new.dir, Use::Checked)),
+        Remove { dir, .. } | MarkSent { dir, .. } => (Space::Stays, Need::Write, reads(*dir, Use::Checked)),
+        Schedule(dir, _) => (Space::Stays, Need::Admin, reads(*dir, Use::Checked)),
+        ForceRemove(_) | Hold(..) => (Space::Stays, Need::Admin, NOTHING),
+        BeginRebuild(new) | FinishRebuild(new) => (Space::Grows, Need::Write, reads(new.dir, Use::Checked)),
         Mirror(dir, step) => {
             let space = if matches!(step, MirrorStep::Take(_)) { Space::Grows } else { Space::Stays };
             let need = if step.needs_admin() { Need::Admin } else { Need::Write };
-            (8, space, need, reads(*dir, Use::Checked))
+            (space, need, reads(*dir, Use::Checked))
         }
-        Inherit { dir, .. } => (5, Space::Stays, Need::Write, reads(*dir, Use::Checked)),
+        Inherit { dir, .. } => (Space::Stays, Need::Write, reads(*dir, Use::Checked)),
     };
     let payload = Payload::Plain(update.weight());
-    Description { level: Level(level), space, need, delivery: Delivery::Sent, reach, payload }
+    Description { level: Level::SERVED, space, need, delivery: Delivery::Sent, reach, payload }
 }
 
 /// The update changes an inode, and the namespace checks the permission.

@@ -183,8 +183,7 @@ fn of_update(sent: &UpdateRequest) -> RequestRow<'_> {
     // An audit renews its mark all the time, which is no order.
     let is_order = matches!(need, Admin | Server) && !matches!(update, Update::Feed(_));
     let audit = is_order.then(|| update_text::of_update(update).into());
-    let level = update.level().max(Level::SERVED);
-    RequestRow { level, audit, ..plain(need, Leader, Refuses, sessions) }
+    RequestRow { level: update.level(), audit, ..plain(need, Leader, Refuses, sessions) }
 }
 
 /// The reply has records, which may show files that a confined key must not see.

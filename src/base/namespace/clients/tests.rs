@@ -60,7 +60,7 @@ fn resume(bench: &mut Bench, earlier: &[SessionId], unanswered: Vec<RequestId>) 
 #[test]
 fn reported_fences_stay_until_the_next_report_or_the_end_of_the_session() {
     let mut b = bench();
-    b.command(Op::RaiseLevel(Level::FENCES)).unwrap();
+    b.command(Op::RaiseLevel(Level(7))).unwrap();
     let own = open_as(&mut b, "a");
     let fence = crate::golden::sessions::fence();
     for count in [2, 0, 1] {

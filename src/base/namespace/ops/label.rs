@@ -5,7 +5,7 @@ use crate::namespace::store::records::{Label, Record, read};
 use crate::namespace::store::{keys, level_record};
 use crate::namespace::txn::Step;
 use crate::namespace::{Txn, View, ViewError};
-use crate::types::{FsError, SetLabel, Update, UpdateReply};
+use crate::types::{FsError, Level, SetLabel, UpdateReply};
 
 /// The label; empty if there is none.
 pub(crate) fn label(view: &dyn View) -> Result<String, ViewError> {
@@ -14,9 +14,7 @@ pub(crate) fn label(view: &dyn View) -> Result<String, ViewError> {
 
 /// Sets the label, which only root may do. An empty text removes the label.
 pub(crate) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, set: &SetLabel) -> Step<UpdateReply> {
-    // No leader proposes this command before the cluster has reached the format level of `SetLabel`. A server
-    // with an older program would stop when it met the command.
-    if level_record::level(&txn.records)?.0 < Update::SetLabel(set.clone()).level() {
+    if level_record::level(&txn.records)?.0 < Level::LABELS {
         return Err(FsError::Unsupported.into());
     }
     if !caller.rights.is_root() {
@@ -39,7 +37,7 @@ mod tests {
     use super::*;
     use crate::namespace::ops::fixture::Bench;
     use crate::namespace::{Op, check};
-    use crate::types::{Cred, Level, RequestId};
+    use crate::types::{Cred, RequestId, Update};
 
     fn to(label: &str) -> Update {
         Update::SetLabel(SetLabel { label: label.into() })

@@ -180,7 +180,7 @@ mod tests {
     /// Session 1 has the bytes 10 to 19, session 2 has 30 to 39, and session 3 has none.
     fn shared() -> Bench {
         let mut bench = Bench::new();
-        bench.command(Op::RaiseLevel(Level::SHARING)).unwrap();
+        bench.command(Op::RaiseLevel(Level(5))).unwrap();
         assert_eq!(bench.make_file("f"), FILE);
         for _ in 0..2 {
             bench.update(Update::OpenSession(OpenSession { ttl_ms: 9_000, label: String::new() })).unwrap();

@@ -13,7 +13,7 @@ fn retain_and_unlock(bench: &mut Bench, inode: InodeId) {
 /// A bench whose session retains an exclusive lock on the first ten bytes of a file.
 fn retaining() -> (Bench, InodeId) {
     let mut b = bench();
-    b.command(Op::RaiseLevel(Level::RETAINED_LOCKS)).unwrap();
+    b.command(Op::RaiseLevel(Level::SERVED)).unwrap();
     let file = b.make_file("f");
     lock(&mut b, file, 0, true).unwrap();
     retain_and_unlock(&mut b, file);
