@@ -90,10 +90,10 @@ pub struct Inherited {
     _writes_all: Creating,
 }
 
+#[macros::internal]
 impl Client {
     /// Gives delegated inodes and claimed locks back, and waits until all updates are answered.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn freeze(&self) -> Result<Frozen, ClientError> {
         let session = self.core.connection.session(self.core.deadline()).await?;
         self.core.delegations.end_write_back(self.core.deadline()).await;
@@ -109,7 +109,6 @@ impl Client {
 
     /// Closes the session of a new client, to make room for an inherited one.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn close_session(&self) -> Result<(), ClientError> {
         let Some(session) = self.core.connection.live_session() else { return Ok(()) };
         match self
@@ -128,7 +127,6 @@ impl Client {
 
     /// Makes sure that the session lives, and that this client's key may use it.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn inherit(&self, handed: HandedClient) -> Result<Inherited, ClientError> {
         let core = &self.core;
         let session = Arc::new(Session::inherit(handed.session));
@@ -158,20 +156,17 @@ impl Client {
     }
 
     /// The files whose lost bytes no sync has reported.
-    #[macros::internal]
     pub fn unreported_losses(&self) -> BTreeMap<InodeId, Untold> {
         self.core.losses.read().handed_files()
     }
 
     /// Takes over [`Client::unreported_losses`]. Call this before files are opened.
-    #[macros::internal]
     pub fn inherit_unreported_losses(&self, files: BTreeMap<InodeId, Untold>) {
         self.core.losses.write().inherit_files(files);
     }
 
     /// Continues the session. The other client must have left it.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn resume(&self, inherited: &Inherited) {
         self.core.connection.adopt(inherited.session.clone()).await;
         self.core.reservations.inherit(&inherited.reservations);

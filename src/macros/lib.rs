@@ -19,17 +19,28 @@ pub fn boxed(owner: TokenStream, function: TokenStream) -> TokenStream {
 }
 
 /// Keeps a `pub` method from the users of the library: it is `pub(crate)` unless the feature `internal` is on,
-/// which only the other crates of the program ask for. Write it below [`macro@boxed`].
+/// which only the other crates of the program ask for. Write it below [`macro@boxed`], or once for an `impl`.
 #[proc_macro_attribute]
 pub fn internal(_: TokenStream, item: TokenStream) -> TokenStream {
     if cfg!(feature = "internal") {
         return item;
     }
     let mut tokens = Vec::from_iter(item);
-    let is_pub = |token: &TokenTree| matches!(token, TokenTree::Ident(word) if word.to_string() == "pub");
-    let Some(at) = tokens.iter().position(is_pub) else {
-        return quote!(compile_error!("`internal` needs a `pub` item");).into();
-    };
-    tokens.insert(at + 1, Group::new(Delimiter::Parenthesis, quote!(crate).into()).into());
+    if let Some(at) = tokens.iter().position(is_pub) {
+        let is_restricted = matches!(tokens.get(at + 1), Some(TokenTree::Group(_)));
+        if !is_restricted {
+            tokens.insert(at + 1, Group::new(Delimiter::Parenthesis, quote!(crate).into()).into());
+        }
+    } else if let Some(TokenTree::Group(methods)) = tokens.last_mut() {
+        *methods = Group::new(Delimiter::Brace, methods.stream().into_iter().map(mark_if_pub).collect());
+    }
     TokenStream::from_iter(tokens)
+}
+
+fn mark_if_pub(token: TokenTree) -> TokenStream {
+    if is_pub(&token) { quote!(#[macros::internal] pub).into() } else { token.into() }
+}
+
+fn is_pub(token: &TokenTree) -> bool {
+    matches!(token, TokenTree::Ident(word) if word.to_string() == "pub")
 }

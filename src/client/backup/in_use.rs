@@ -22,17 +22,16 @@ pub struct InUse {
     _renewal: Task<()>,
 }
 
+#[macros::internal]
 impl Client {
     /// Begins to use the snapshot `number` of `dir`. A failure only leaves the snapshot unprotected: whoever
     /// reads it gets an error if it is removed.
-    #[macros::internal]
     pub async fn use_snapshot(&self, dir: InodeId, number: u32) -> InUse {
         self.use_snapshot_as(runtime::random_u64(), dir, number).await
     }
 
     /// As [`Client::use_snapshot`]. A client that has inherited the session continues a use under its `id`.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn use_snapshot_as(&self, id: u64, dir: InodeId, number: u32) -> InUse {
         let owner = LockOwner { kind: LockKind::Posix, id };
         let range = LockRange { first: number.into(), last: number.into() };

@@ -196,10 +196,10 @@ impl ContentsDigest {
     }
 }
 
+#[macros::internal]
 impl Client {
     /// Reads all of a snapshot, except the files `gaps` and its own list of gaps.
     /// Calls `read` for each entry.
-    #[macros::internal]
     pub async fn inventory(
         &self,
         snapshot: &Snapshot,
@@ -211,7 +211,6 @@ impl Client {
 
     /// The inventory of a received night, with the attributes that a restore gives back.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn inventory_of_night(&self, night: &Snapshot) -> Result<Inventory, ClientError> {
         FrozenTree::open(self, night).await?.with_originals(night, |_| true).await?.inventory(|| {}).await
     }

@@ -60,10 +60,10 @@ pub(super) fn keeper(client: &Client) -> Option<u32> {
     Some(client.as_key_user().cred().uid).filter(|uid| *uid != 0)
 }
 
+#[macros::internal]
 impl Client {
     /// True if a received night has all owners and attributes, in the form in which this client keeps them.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn has_all_attributes(&self, night: &Snapshot) -> Result<bool, ClientError> {
         let receipt = Receipt::of_night(self, night).await?;
         Ok(receipt.is_some_and(|receipt| receipt.is_exact && receipt.keeper == keeper(self)))
@@ -72,7 +72,6 @@ impl Client {
     /// Sets a mark, also on a read-only directory of the caller. A refusal is only a warning, because each
     /// reader copes with a missing mark.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn set_mark(&self, dir: InodeId, name: &'static str, value: Bytes) -> Result<(), ClientError> {
         let set = || self.setxattr_at(dir, name, value.clone(), XattrMode::Any);
         let chmod = |mode| self.setattr_at(dir, SetAttr { mode: Some(mode), ..SetAttr::default() }, false);

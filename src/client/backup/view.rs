@@ -34,17 +34,16 @@ pub struct SnapshotView {
     source: AnswerSource,
 }
 
+#[macros::internal]
 impl Client {
     /// The snapshot with this number.
     #[must_use]
-    #[macros::internal]
     pub fn view_of(&self, number: u32) -> SnapshotView {
         SnapshotView { client: self.clone(), number, source: AnswerSource::Servers }
     }
 
     /// As [`Client::view_of`], for a reader that repeats its questions. The client keeps the answers.
     #[must_use]
-    #[macros::internal]
     pub fn cached_view_of(&self, number: u32) -> SnapshotView {
         SnapshotView { client: self.clone(), number, source: AnswerSource::Cache }
     }
@@ -52,7 +51,6 @@ impl Client {
     /// A client only for reading, for which `path` is this inode of the snapshot `number`. It answers for
     /// names and attributes as usual; [`Client::get_shown`] gives the contents.
     #[must_use]
-    #[macros::internal]
     pub fn showing(&self, path: &Path, number: u32, inode: InodeId) -> Self {
         Self {
             top: Some(Arc::new(Top { path: path.to_owned(), inode, snapshot: Some(number) })),
@@ -61,7 +59,6 @@ impl Client {
     }
 
     /// As [`Client::get_inode`], also for a client that shows a snapshot.
-    #[macros::internal]
     pub async fn get_shown(&self, inode: InodeId, writer: impl BlockWriter) -> Result<Attr, ClientError> {
         self.get_shown_into(inode, Box::new(writer)).await
     }

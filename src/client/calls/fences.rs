@@ -7,9 +7,9 @@ use crate::types::Update;
 use crate::types::sessions::{FencedLock, SessionUpdate};
 use crate::{Client, ClientError};
 
+#[macros::internal]
 impl Client {
     /// Sets the judge that is heard whenever a session has ended.
-    #[macros::internal]
     pub fn set_judge(&self, judge: Weak<dyn Judge>) {
         *self.core.connection.judge.lock() = Some(judge);
     }
@@ -19,7 +19,6 @@ impl Client {
     /// # Errors
     /// If no server answers.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn report_fences(&self, fences: Vec<FencedLock>) -> Result<(), ClientError> {
         let update = Update::Session(Box::new(SessionUpdate::Fences(fences)));
         self.core.update(&self.cred, update).await.map(drop)

@@ -10,13 +10,13 @@ use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::recovery::Ordered;
 use crate::{Client, ClientError};
 
+#[macros::internal]
 impl Client {
     /// Replaces or lifts the limit of a key or of an access key. No limit delays this call.
     ///
     /// # Errors
     /// If this client's key is not an admin's, or no server answers.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn set_key_limit(&self, limit: KeyLimit) -> Result<Ordered, ClientError> {
         let request = MetaRequest::Limits(LimitsRequest::Set(limit));
         match self.core.connection.request(&request, self.core.deadline()).await? {
@@ -30,7 +30,6 @@ impl Client {
     /// # Errors
     /// If this client's key is not an admin's, or no server answers.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn key_limits(&self) -> Result<Vec<KeyLimit>, ClientError> {
         let request = MetaRequest::Limits(LimitsRequest::List);
         match self.core.connection.request(&request, self.core.deadline()).await? {
@@ -41,14 +40,12 @@ impl Client {
 
     /// The rate to which this client's key is limited, as far as the client knows.
     #[must_use]
-    #[macros::internal]
     pub fn own_rate(&self, unit: RateUnit) -> Option<u64> {
         self.core.connection.own_rate(unit)
     }
 
     /// New allowances for the users of a gateway. This client refills them until it is closed.
     #[must_use]
-    #[macros::internal]
     pub fn allowances_of_users(&self) -> Arc<Allowances> {
         let connection = &self.core.connection;
         let allowances = Arc::new(Allowances::default());

@@ -17,24 +17,22 @@ use crate::{Client, ClientError};
 /// The mounts have this long to give up all that they hold in a sealed tree.
 const RECALL_PATIENCE: Duration = Duration::from_mins(2);
 
+#[macros::internal]
 impl Client {
     /// The ends of mirrors that the key may use.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn mirror_ends(&self) -> Result<Vec<MirrorEnd>, ClientError> {
         self.ask_mirrors(None).await
     }
 
     /// The end that a directory is.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn mirror_end(&self, dir: InodeId) -> Result<Option<MirrorEnd>, ClientError> {
         Ok(self.ask_mirrors(Some(dir)).await?.into_iter().find(|end| end.dir == dir))
     }
 
     /// True if the inode lies in an end that follows another source. Outside all seals, the answer is cached.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn is_in_mirror_target(&self, inode: InodeId) -> Result<bool, ClientError> {
         if !self.core.is_sealed(inode).await? {
             return Ok(false);
@@ -52,7 +50,6 @@ impl Client {
 
     /// Returns the end after the step.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn mirror_step(&self, dir: InodeId, step: MirrorStep) -> Result<MirrorEnd, ClientError> {
         match self.update_snapshots(SnapshotUpdate::Mirror(dir, step)).await? {
             UpdateReply::Mirror(ruling) => (*ruling).map_err(ClientError::from),

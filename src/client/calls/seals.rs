@@ -27,24 +27,22 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The inner error tells people why the bucket stays as it is.
 type Ordered = Result<Result<(), String>, ClientError>;
 
+#[macros::internal]
 impl Client {
     /// Says whether versioning may be enabled at and below `dir`. Buckets that have it keep it.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn allow_versioning(&self, dir: InodeId, is_allowed: bool) -> Ordered {
         concluded(send(&self.core, &self.cred, SealUpdate::Allow(dir, is_allowed)).await?)
     }
 
     /// The paths at and below which versioning may be enabled.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn versioning_allowances(&self) -> Result<Vec<String>, ClientError> {
         self.ask_versions(ROOT_INODE, VersionsQuery::Allowances).await
     }
 
     /// Enables versioning, and for a new bucket perhaps object lock.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn seal_bucket(&self, dir: InodeId, with_lock: bool) -> Ordered {
         let sealed = self.set_versioning(dir, false).await?;
         if sealed.is_err() || !with_lock {
@@ -56,7 +54,6 @@ impl Client {
 
     /// Suspends versioning. An ordinary bucket is sealed by this too.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn suspend_versioning(&self, dir: InodeId) -> Ordered {
         self.set_versioning(dir, true).await
     }
@@ -82,7 +79,6 @@ impl Client {
 
     /// Makes a bucket without history and locks ordinary again.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn end_versioning(&self, dir: InodeId) -> Ordered {
         let mut from = Bytes::new();
         let mut is_trial = true;
@@ -99,21 +95,18 @@ impl Client {
     /// Fails with EROFS if the inode belongs to a bucket with versions. It succeeds in an outage, and until
     /// [`Client::next_sealing`] has found a seal: the cluster then refuses the change itself.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn refuse_sealed(&self, inode: InodeId) -> Result<(), ClientError> {
         self.core.refuse_sealed(inode).await
     }
 
     /// True if this client has heard of a running sealing.
     #[must_use]
-    #[macros::internal]
     pub fn knows_sealing(&self) -> bool {
         self.core.seals.sealing().is_some()
     }
 
     /// Waits for a sealing other than the one that was `answered`. Only one task may call this.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn next_sealing(&self, answered: Option<Epoch>) -> Result<Epoch, ClientError> {
         loop {
             // The answer brings the cache up to the newest epoch.
@@ -127,7 +120,6 @@ impl Client {
 
     /// Stops a sealing whose bucket has a file that is `open` for writing. It may go on if these `are_all`.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn answer_sealing(
         &self,
         epoch: Epoch,

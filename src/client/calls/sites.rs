@@ -7,13 +7,13 @@ use crate::wire::recovery::Ordered;
 use crate::wire::sites::{SitesReply, SitesRequest, SitesView};
 use crate::{Client, ClientError};
 
+#[macros::internal]
 impl Client {
     /// Sends an order about the sites to the leader.
     ///
     /// # Errors
     /// When no leader answers; EACCES without an admin's key.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn order_sites(&self, order: SiteOrder) -> Result<Ordered, ClientError> {
         match self.ask_sites(SitesRequest::Order(order)).await? {
             MetaReply::Ordered(ordered) => Ok(ordered),
@@ -26,7 +26,6 @@ impl Client {
     /// # Errors
     /// When no leader answers.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn sites_view(&self) -> Result<Option<SitesView>, ClientError> {
         match self.ask_sites(SitesRequest::View).await? {
             MetaReply::Sites(SitesReply::View(view)) => Ok(view.map(|view| *view)),

@@ -11,24 +11,22 @@ use crate::types::objects::Credential;
 use crate::types::{InodeId, Query, ROOT_INODE, Update};
 use crate::{Client, ClientError};
 
+#[macros::internal]
 impl Client {
     /// Sends an update that needs no draft.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn change_versions(&self, update: VersionsUpdate) -> Result<Ruling, ClientError> {
         ruling_of(self.core.update(&self.cred, Update::Versions(Box::new(update))).await?)
     }
 
     /// Looks at a key in a bucket of any kind.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn find_key(&self, find: FindKey) -> Result<FoundKey, ClientError> {
         self.ask_versions(ROOT_INODE, VersionsQuery::Find(find)).await
     }
 
     /// A page of a bucket's history that has an entry, or is the last.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn list_versions(
         &self,
         bucket: InodeId,
@@ -39,7 +37,6 @@ impl Client {
 
     /// What operators have decided about locks.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn lock_rules(&self) -> Result<LockRules, ClientError> {
         self.ask_versions(ROOT_INODE, VersionsQuery::LockRules).await
     }
@@ -47,7 +44,6 @@ impl Client {
     /// All access keys with their true rights. [`Client::access_keys`] shows those that keep locks as
     /// read-only.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn s3_credentials(&self) -> Result<Vec<Credential>, ClientError> {
         let keys = self.access_keys().await?;
         let keepers: Vec<String> = if keys.iter().any(|key| key.read_only) {
@@ -65,7 +61,6 @@ impl Client {
 
     /// All buckets with versions at or below `dir`, in the order of their paths.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn versioned_buckets(&self, dir: InodeId) -> Result<VersionedBuckets, ClientError> {
         let mut all = VersionedBuckets::default();
         let mut cursor = Some(None);
@@ -81,7 +76,6 @@ impl Client {
 
     /// The buckets whose histories and locks a copy of `source` lacks.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn uncopied_histories(&self, source: InodeId) -> Result<VersionedBuckets, ClientError> {
         match self.versioned_buckets(source).await {
             // What a snapshot has may be a single file, or be gone or out of the caller's reach by now.

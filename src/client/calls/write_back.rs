@@ -10,13 +10,13 @@ use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::needs::Need;
 use crate::{Client, ClientError, SyncMark};
 
+#[macros::internal]
 impl Client {
     /// Turns the write-back mode on, for all clones. Changes in directories that only this client uses then
     /// return before they are durable; other clients still see them at once. They are durable after
     /// [`File::sync`](crate::File::sync) or [`Client::sync_changes`], and usually within 0.2 s.
     ///
     /// False if the mode stays off, because the client's key is read-only.
-    #[macros::internal]
     pub fn start_write_back(&self) -> bool {
         let may = self.may_own();
         self.core.delegations.set_on(may);
@@ -33,7 +33,6 @@ impl Client {
     /// # Errors
     /// If no server answers.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn cluster_writes_back(&self) -> Result<bool, ClientError> {
         if !self.may_own() || self.core.connection.tokens.maps_users() {
             return Ok(false);
@@ -49,7 +48,6 @@ impl Client {
 
     /// The mark of a new descriptor: [`Client::sync_changes`] reports the losses that come after it.
     #[must_use]
-    #[macros::internal]
     pub fn sync_mark(&self) -> SyncMark {
         SyncMark::at(self.core.losses.read().last())
     }
@@ -64,7 +62,6 @@ impl Client {
     /// - Changes of `inode` were lost since `mark` was made.
     /// - Changes of `inode` were lost earlier, and no sync of `inode` has reported that yet.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn sync_changes(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
         self.core.delegations.sync(&self.core.connection).await?;
         self.core.losses.write().report(inode, mark)
@@ -85,7 +82,6 @@ impl Client {
 
     /// As [`Client::sync_changes`] for a directory, which also reports a loss whose directories are unknown.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn sync_directory(&self, dir: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
         self.core.delegations.sync(&self.core.connection).await?;
         self.core.losses.write().report_below(dir, mark)
@@ -93,21 +89,18 @@ impl Client {
 
     /// True if the inode is delegated to this client, which so may change it without asking the cluster.
     #[must_use]
-    #[macros::internal]
     pub fn is_delegated(&self, inode: InodeId) -> bool {
         self.core.delegations.has(inode)
     }
 
     /// True after a successful [`Client::start_write_back`].
     #[must_use]
-    #[macros::internal]
     pub fn writes_back(&self) -> bool {
         self.core.delegations.is_on()
     }
 
     /// Statistics of this client's write-back mode.
     #[must_use]
-    #[macros::internal]
     pub fn write_back_use(&self) -> WriteBackUse {
         self.core.delegations.usage()
     }
@@ -115,7 +108,6 @@ impl Client {
     /// How many changes of the log did not reach their place, plus how often written bytes of files were
     /// lost.
     #[must_use]
-    #[macros::internal]
     pub fn lost_count(&self) -> u64 {
         self.core.losses.read().count()
     }
@@ -123,14 +115,12 @@ impl Client {
     /// `deadline`, or a later time if the log is overdue but advances, or the limit of the key delays calls.
     /// Any call may have to wait for these.
     #[must_use]
-    #[macros::internal]
     pub fn prolong(&self, deadline: crate::runtime::Instant) -> crate::runtime::Instant {
         self.core.connection.prolong(self.core.delegations.prolong(deadline))
     }
 
     /// How much the log has to store.
     #[must_use]
-    #[macros::internal]
     pub fn unstored(&self) -> Unstored {
         let usage = self.write_back_use();
         Unstored { changes: usage.unsent, len: usage.unsent_len, progress: usage.batches }
@@ -139,14 +129,12 @@ impl Client {
     /// Up to `max` files and directories with changes in the log. If the client does not remember the name of
     /// a directory, a path begins with `<inode N>`.
     #[must_use]
-    #[macros::internal]
     pub fn unstored_paths(&self, max: usize) -> Vec<String> {
         self.core.delegations.unstored_paths(&self.core.records, max)
     }
 
     /// Returns when all changes that are in the log now are durable, or counted as lost. Has no deadline.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn store_changes(&self) {
         while self.core.delegations.flush_log(Some(self.core.deadline())).await.is_err() {}
     }

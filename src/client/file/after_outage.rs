@@ -34,6 +34,7 @@ use crate::wire::Applied;
 /// turns more quickly would pay a query for each turn.
 const SEEN_MAX: Duration = Duration::from_secs(1);
 
+#[macros::internal]
 impl File {
     /// Makes sure that the file has a live session. Fails if locks on this file were lost with the previous
     /// one. A caller that held one of these locks gets the error on every later call too.
@@ -101,7 +102,6 @@ impl File {
     /// file lock, because the current session holds that lock. ([`File::flush_and_report`] and
     /// [`File::locks_lost`] report the bytes and locks that were lost with the old session.)
     #[macros::boxed]
-    #[macros::internal]
     pub async fn renew(&self) {
         if self.session().is_gone() {
             let mut state = self.0.state.lock().await;
@@ -117,7 +117,6 @@ impl File {
     /// # Errors
     /// Those of [`File::flush`], if it is still unknown whether the writes are kept.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn recover_writes(&self) -> Result<(), ClientError> {
         let is_undecided = || self.0.shared && !self.overlay().is_empty() && self.session().is_gone();
         if !is_undecided() {

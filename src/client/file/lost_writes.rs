@@ -66,9 +66,9 @@ impl Told {
     }
 }
 
+#[macros::internal]
 impl File {
     /// All losses so far, for [`File::inherit_losses`] in another process.
-    #[macros::internal]
     pub fn losses(&self) -> Losses {
         let locks = self.locks_lost();
         let session = self.session().id();
@@ -76,21 +76,18 @@ impl File {
     }
 
     /// Continues the count of another process.
-    #[macros::internal]
     pub fn inherit_losses(&self, losses: &Losses) {
         *self.0.lost_locks.lock() = losses.last.map(|session| (losses.locks, session));
         self.core().losses.write().inherit_open(self.inode(), losses);
     }
 
     /// What [`File::inherit_told`] needs. The other process counts on from this file's last loss.
-    #[macros::internal]
     pub fn hand_over_told(&self, told: &Told) -> HandedTold {
         let last = self.last_loss();
         HandedTold { count: told.mark.number().min(last), before: told.before.min(last) }
     }
 
     /// Like [`File::told`], for an opener that another process has served.
-    #[macros::internal]
     pub fn inherit_told(&self, handed: HandedTold) -> Told {
         Told::new(SyncMark::at(handed.count), handed.before)
     }
@@ -99,7 +96,6 @@ impl File {
     /// number from when it took its lock. If the number has grown, another client may hold the lock, and the
     /// writes that relied on the lock must not be published.
     #[must_use]
-    #[macros::internal]
     pub fn locks_lost(&self) -> u64 {
         self.0.lost_locks.lock().map_or(0, |(count, _)| count)
     }
@@ -113,7 +109,6 @@ impl File {
     /// [`File::locks_lost`] had when the caller took the lock. If a lock is lost after that, changes through
     /// the clone fail. Pass `None` for a caller without a lock.
     #[must_use]
-    #[macros::internal]
     pub fn on_lock(&self, lost: Option<u64>) -> Self {
         Self(self.0.clone(), lost, self.2)
     }
@@ -121,7 +116,6 @@ impl File {
     /// Makes changes through this clone fail after a loss of bytes, until a sync has reported the loss to the
     /// opener. Otherwise a program would write on behind the lost bytes, and leave zeros in their place.
     #[must_use]
-    #[macros::internal]
     pub fn aware_of(self, told: &Told) -> Self {
         // An opener that has not written yet has lost nothing of its own.
         told.accepted.fetch_min(self.core().losses.read().last(), Ordering::Relaxed);
@@ -131,13 +125,11 @@ impl File {
 
     /// Makes changes through this clone fail if bytes were lost since [`File::last_loss`] returned `loss`.
     #[must_use]
-    #[macros::internal]
     pub fn unless_lost_since(self, loss: u64) -> Self {
         Self(self.0, self.1, Some(self.2.map_or(loss, |known| known.min(loss))))
     }
 
     /// Lets an opener write again although bytes were lost. Its next sync still reports them.
-    #[macros::internal]
     pub fn begin_anew(&self, told: &Told) {
         told.accepted.store(NO_CHANGE, Ordering::Relaxed);
     }
@@ -155,7 +147,6 @@ impl File {
 
     /// A number that grows with each loss of this file.
     #[must_use]
-    #[macros::internal]
     pub fn last_loss(&self) -> u64 {
         self.core().losses.read().last_of(self.inode())
     }
@@ -183,7 +174,6 @@ impl File {
 
     /// The losses since the last call that included pages of a mapping: the number and the ranges of each.
     #[must_use]
-    #[macros::internal]
     pub fn take_discarded_pages(&self) -> Vec<(u64, Vec<Range<u64>>)> {
         std::mem::take(&mut *self.0.discarded_pages.lock())
     }
@@ -197,7 +187,6 @@ impl File {
 
     /// Records that `len` bytes were refused with `errno`, and that their writer cannot be told: they come
     /// from a memory mapping. The openers get that error as they would get that of a loss.
-    #[macros::internal]
     pub fn note_refused(&self, len: u32, errno: i32) {
         // A large mapping may be refused page by page.
         static FAILURES: Failures = Failures::new();
@@ -222,7 +211,6 @@ impl File {
 
     /// The record of reported losses for a new opener. The opener keeps it and passes it to each flush.
     #[must_use]
-    #[macros::internal]
     pub fn told(&self) -> Told {
         let losses = self.core().losses.read();
         Told::new(losses.mark_for(self.inode()), losses.last())
@@ -234,7 +222,6 @@ impl File {
     /// # Errors
     /// Those of [`File::flush`]; [`ClientError::SessionExpired`] for lost bytes.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn flush_and_report(&self, told: &Told) -> Result<(), ClientError> {
         let began = self.core().delegations.log_end();
         // If the flush itself fails, an earlier loss stays unreported, and a later call reports it.
@@ -248,14 +235,12 @@ impl File {
     /// # Errors
     /// Those of [`File::flush_and_report`].
     #[macros::boxed]
-    #[macros::internal]
     pub async fn flush_and_remind(&self, told: &Told) -> Result<(), ClientError> {
         self.flush().await?;
         self.core().losses.read().check(self.inode(), told.mark.number().max(told.before))
     }
 
     /// Notes that the last opener has closed the file before all writes were published.
-    #[macros::internal]
     pub fn note_closed(&self) {
         self.0.overlay.lock().close();
     }
@@ -263,7 +248,6 @@ impl File {
     /// Tries once to store the writes of a closed file. False if an outage is in the way: the writes are then
     /// kept, and the caller must try again. Writes that the cluster refuses are given up, unless `is_closed`
     /// returns false, which means that the file was opened again.
-    #[macros::internal]
     pub async fn store_closed(&self, is_closed: impl Fn() -> bool) -> bool {
         let Err(error) = self.flush().await else { return true };
         let has_name = !self.0.client.getattr(self.inode()).await.is_ok_and(|attr| attr.nlink == 0);

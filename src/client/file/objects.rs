@@ -154,16 +154,15 @@ fn is_unchanged(was: &Attr, now: &Attr) -> bool {
     now.version.0.wrapping_sub(was.version.0) == u64::from((was.nlink == 0) != (now.nlink == 0))
 }
 
+#[macros::internal]
 impl Client {
     /// Empty contents.
     #[must_use]
-    #[macros::internal]
     pub fn draft(&self) -> Draft {
         Draft { client: self.clone(), contents: FileContents::default(), unnamed: None }
     }
 
     /// Stores the bytes of `reader` for a file in or below `dir`. [`Draft::finish`] must follow.
-    #[macros::internal]
     pub async fn draft_from(&self, mut reader: impl BlockReader, dir: InodeId) -> Result<Draft, ClientError> {
         let mut draft = self.draft();
         let head = FileContents::head_of(&mut reader).await?;
@@ -173,7 +172,6 @@ impl Client {
 
     /// True if a transfer that begins now has to wait for memory.
     #[must_use]
-    #[macros::internal]
     pub fn is_short_of_memory(&self) -> bool {
         self.core.transfers.budget.try_take(usize::MAX).is_none()
     }
@@ -192,7 +190,6 @@ impl Client {
     /// Joins ranges of files without copying bytes. Fails with `Stale` if one of the files has changed.
     /// `dirs` lead down to the place of the result.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn draft_of(
         &self,
         ranges: Vec<(Attr, Range<u64>)>,
@@ -246,14 +243,12 @@ impl Client {
 
     /// Sends an update that needs no [`Draft`].
     #[macros::boxed]
-    #[macros::internal]
     pub async fn change_object(&self, update: ObjectUpdate) -> Result<(), ClientError> {
         self.core.update(&self.cred, Update::Object(Box::new(update))).await.map(drop)
     }
 
     /// See [`ObjectQuery::Find`].
     #[macros::boxed]
-    #[macros::internal]
     pub async fn find_object(
         &self,
         start: InodeId,
@@ -267,7 +262,6 @@ impl Client {
 
     /// A page that has a key, or is the last. Sorts the directories that need it.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn list_objects(&self, dir: InodeId, listing: Listing) -> Result<KeyPage, ClientError> {
         loop {
             let page: KeyPage = self.ask_objects(dir, ObjectQuery::List(listing.clone())).await?;
@@ -285,7 +279,6 @@ impl Client {
     /// Finds a range of a file as it was at `attr`. `extents` are all that it had then, if they are known.
     /// Fails with the kind `StaleNetworkFileHandle` if that state is out of reach.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn survey_range(
         &self,
         attr: &Attr,
@@ -308,7 +301,6 @@ impl Client {
 
     /// The present state of a file, even if the file grows all the time.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn survey_object(&self, inode: InodeId) -> Result<FileSurvey, ClientError> {
         let handle = self.core.connection.session(self.core.deadline()).await?.hold(inode);
         let first = self.core.plan_page(&self.cred, inode, 0, u64::MAX).await?;
@@ -317,7 +309,6 @@ impl Client {
     }
 
     /// Keeps the contents of files that lose their names, until the result is dropped.
-    #[macros::internal]
     pub async fn hold_objects(&self, inodes: Vec<InodeId>) -> Result<impl Send + use<>, ClientError> {
         let session = self.core.connection.session(self.core.deadline()).await?;
         Ok(Vec::from_iter(inodes.into_iter().map(|inode| session.hold(inode))))
@@ -325,14 +316,12 @@ impl Client {
 
     /// All access keys of S3, with their secrets.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn access_keys(&self) -> Result<Vec<AccessKey>, ClientError> {
         self.core.query(&self.cred, Query::AccessKeys).await?.objects().map_err(ClientError::Protocol)
     }
 
     /// Adds or revokes an access key.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn change_access_keys(&self, update: AccessKeyUpdate) -> Result<(), ClientError> {
         self.core.update(&self.cred, Update::AccessKey(update)).await.map(drop)
     }

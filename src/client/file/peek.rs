@@ -25,13 +25,13 @@ const BEHIND_LEN_MIN: u64 = 4 << 20;
 /// The wait before each peek. It grows, because a writer that is cut off never answers.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
 
+#[macros::internal]
 impl File {
     /// As [`File::attr`], but does not wait for the slow upload of another client.
     ///
     /// # Errors
     /// Those of [`File::attr`].
     #[macros::boxed]
-    #[macros::internal]
     pub async fn attr_or_peek(&self) -> Result<Attr, ClientError> {
         self.recover_writes().await?;
         let overlay = self.overlay();
@@ -45,7 +45,6 @@ impl File {
     /// # Errors
     /// Those of a query; an I/O error if such a client cannot store its writes.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn sync_other_writers(&self) -> Result<(), ClientError> {
         let core = self.core();
         let query = Query::GetAttr { inode: self.inode() };
@@ -78,13 +77,13 @@ impl File {
     }
 }
 
+#[macros::internal]
 impl Client {
     /// As [`Client::getattr`], but does not wait for the slow upload of another client.
     ///
     /// # Errors
     /// Those of [`Client::getattr`].
     #[macros::boxed]
-    #[macros::internal]
     pub async fn getattr_or_peek(&self, inode: InodeId) -> Result<Attr, ClientError> {
         self.cached_or_peek(&Query::GetAttr { inode }).await
     }
@@ -94,7 +93,6 @@ impl Client {
     /// # Errors
     /// Those of [`Client::access`].
     #[macros::boxed]
-    #[macros::internal]
     pub async fn access_to_open(&self, inode: InodeId, access: Access) -> Result<Attr, ClientError> {
         let query = Query::Access { inode, access };
         self.core.connection.may_ask(&query)?;

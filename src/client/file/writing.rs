@@ -2,16 +2,15 @@
 
 use super::File;
 
+#[macros::internal]
 impl File {
     /// True if the file was changed, and its writer has not closed it since.
     #[must_use]
-    #[macros::internal]
     pub fn is_being_written(&self) -> bool {
         self.0.handle.lock().writing.as_ref().is_some_and(|writing| !writing.is_closing)
     }
 
     /// Counts the file as being written, until its close.
-    #[macros::internal]
     pub fn begin_writing(&self) {
         let closes = &self.core().connection.closes;
         self.0.handle.lock().writing.get_or_insert_with(|| closes.writing(self.inode()));
@@ -19,7 +18,6 @@ impl File {
 
     /// Says that a writer has closed the file, although clones of it may stay. Watchers hear of that once the
     /// bytes are published.
-    #[macros::internal]
     pub fn closed_by_writer(&self) {
         if let Some(writing) = &mut self.0.handle.lock().writing {
             writing.is_closing = true;

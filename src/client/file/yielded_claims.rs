@@ -16,6 +16,7 @@ use crate::types::{RangeClaim, Version};
 /// The wait of an fsync between two recalls.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
+#[macros::internal]
 impl File {
     /// The number of this file's claim, if it certainly keeps out all other writers now.
     fn whole_claim(&self, state: &FileState) -> Option<u64> {
@@ -27,7 +28,6 @@ impl File {
     /// own. Without a claim on the whole file, it asks only if the caller expects that the file
     /// `keeps_version`. True if no other client has unstored writes from before this call.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn look_for_yielded_claims(&self, keeps_version: bool) -> bool {
         let (whole, version) = {
             let state = self.0.state.lock().await;
@@ -56,7 +56,6 @@ impl File {
     /// # Errors
     /// Those of a query; an I/O error if the writes are still not stored at the deadline.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn sync_yielded_claims(&self, version: Option<Version>) -> Result<(), ClientError> {
         let whole = {
             let state = self.0.state.lock().await;

@@ -6,17 +6,16 @@
 use crate::Client;
 use crate::types::{Attr, InodeId, Name, Query, QueryReply};
 
+#[macros::internal]
 impl Client {
     /// True if this client and others change names in `dir`, so that its attributes would take a request.
     #[must_use]
-    #[macros::internal]
     pub fn shares_dir(&self, dir: InodeId) -> bool {
         let here = Query::Here { start: dir, names: Vec::new() };
         self.core.records.is_shared(Some(dir)) && self.core.answer_from_here(&self.cred, &here).is_none()
     }
 
     /// The permissions of a directory, under a lease that outlives changes of its names.
-    #[macros::internal]
     pub async fn permissions_of(&self, dir: InodeId) -> Option<Attr> {
         let query = Query::Permissions { start: dir, name: None };
         self.core.connection.may_ask(&query).ok()?;
@@ -51,7 +50,6 @@ impl Client {
 
     /// The shared directory with this name, if its name and its permissions are cached.
     #[must_use]
-    #[macros::internal]
     pub fn cached_shared_dir(&self, parent: InodeId, name: &Name) -> Option<Attr> {
         let query = || Query::Permissions { start: parent, name: Some(name.clone()) };
         let query = self.core.records.is_shared(None).then(query)?;

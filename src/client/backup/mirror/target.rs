@@ -14,10 +14,10 @@ use crate::types::InodeId;
 use crate::types::mirrors::{MirrorEnd, MirrorRefusal, MirrorRole, MirrorStep};
 use crate::{Client, ClientError};
 
+#[macros::internal]
 impl Client {
     /// Answers the other end of the mirror at `path`. `input` has the stream, if the request has one.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn answer_mirror(
         &self,
         path: &Path,
@@ -85,7 +85,6 @@ impl Client {
 
     /// Makes the end `dir` at `path` writable. A target becomes equal to its complete round.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn promote_mirror(&self, dir: InodeId, path: &Path) -> Result<MirrorEnd, ClientError> {
         let rebuilder = Rebuilder::for_mirror(self).await?;
         let client = &rebuilder.client;
@@ -110,7 +109,6 @@ impl Client {
 
     /// Removes the end `dir` at `path`, which is a source, or a target without a complete round.
     #[macros::boxed]
-    #[macros::internal]
     pub async fn end_mirror(&self, dir: InodeId, path: &Path) -> Result<MirrorEnd, ClientError> {
         let end = self.mirror_step(dir, MirrorStep::End).await?;
         if end.role != MirrorRole::Source {
