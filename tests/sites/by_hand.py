@@ -9,8 +9,9 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
-from pykit.waiting import PATIENCE, Failure
+from pykit.waiting import PATIENCE, Failure, until
 
 from . import network
 from .cluster import SitesCluster
@@ -89,12 +90,28 @@ def outside(cluster: SitesCluster, given: argparse.Namespace) -> None:
         raise Failure("the cluster does not run: start it")
 
 
+def migrates(cluster: SitesCluster) -> bool:
+    """Waits until all metadata servers have replayed the log, because each tells its own format level."""
+
+    def replayed() -> Any:
+        status = cluster.status()
+        if not status.get("leader") or not all(server["reachable"] for server in status["meta"]):
+            return None
+        return status if len({server["applied"] for server in status["meta"]}) == 1 else None
+
+    findings = until("the metadata servers", replayed).get("findings", [])
+    return any(finding["code"] == "upgrade-needed" for finding in findings)
+
+
 def inside(cluster: SitesCluster, given: argparse.Namespace) -> None:
     match given.command:
         case "start":
             if not cluster.config(HOSTS[-1]).exists():
                 cluster.found()
             cluster.start(*PLACES)
+            if migrates(cluster):
+                print("the cluster only migrates: run `pohmelfs cluster upgrade` in one of its places")
+                return
             cluster.wait_for_health()
             print(cluster.run("cluster sites"), end="")
         case "stop" | "destroy":

@@ -1,19 +1,18 @@
-//! Every job of the metadata servers shows in `pohmelfs workers`, with its last error. A schedule that fails
-//! does not hold up the next one.
-//!
-//! The failure is real: after an upgrade from format level 2, the cluster refuses snapshots for some seconds.
+//! The jobs of the metadata servers wait for the end of a migration. Then each shows in `pohmelfs workers`.
 
 use std::process::Command;
-use std::time::Duration;
 
-use pohmelfs_base::types::snapshots::Period;
+use pohmelfs_base::wire::health::HealthCode;
 use pohmelfs_base::wire::status::RecoveryStatus;
 use pohmelfs_kit::{Cluster, Shape, until};
 
-use super::{says, upgrade};
+use super::upgrade;
+
+const JOBS: [&str; 8] =
+    ["retention", "rewrite", "schedules", "signing", "snapshots", "sums", "trash", "upkeep"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workers_lists_every_job_and_the_error_of_a_schedule() {
+async fn the_jobs_begin_after_the_migration_and_workers_lists_them() {
     let mut cluster = Cluster::prepare(Shape { meta: 1, data: 0, ..Shape::default() }).await;
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/level-2.tar.xz");
     let stored = cluster.root().join("stored");
@@ -21,40 +20,25 @@ async fn workers_lists_every_job_and_the_error_of_a_schedule() {
     assert!(Command::new("tar").args(["-xJf", archive, "-C"]).arg(&stored).status().unwrap().success());
     std::fs::rename(stored.join("meta-1"), &cluster.nodes[0].dir).unwrap();
     cluster.start_all();
-    until("the upgrade", async || upgrade(&cluster)).await;
-    let client = cluster.client().await;
-    let dirs = ["/one", "/two"];
-    for dir in dirs {
-        client.mkdir(dir, 0o755).await.unwrap();
-    }
-    for dir in dirs {
-        client.set_snapshot_schedule(dir, &[Period::new(Duration::from_secs(3600), 1)]).await.unwrap();
-    }
-    let error =
-        format!("no snapshot of the directory with inode {}:", client.stat("/two").await.unwrap().inode.0);
-    let printed = |arguments: &[&str]| String::from_utf8(cluster.command(arguments).stdout).unwrap();
-    until("the error of the second schedule", async || {
-        let text = printed(&["workers"]);
-        if text.contains(&format!("schedules, last error: {error}")) { Ok(()) } else { Err(text) }
+    cluster.finding(HealthCode::UpgradeNeeded).await;
+    let running = until("the leader's ticks", async || {
+        let workers = cluster.nodes[0].status().await?.workers;
+        let names = Vec::from_iter(workers.into_iter().map(|worker| worker.name));
+        if names.iter().any(|name| name == "leader") { Ok(names) } else { Err(format!("{names:?}")) }
     })
     .await;
+    assert!(!running.iter().any(|name| JOBS.contains(&name.as_str())), "{running:?}");
 
-    let upkeep: RecoveryStatus = serde_json::from_str(&printed(&["workers", "--json"])).unwrap();
-    let own = cluster.nodes[0].status().await.unwrap().workers;
-    for name in
-        "leader retention revocations rewrite schedules signing snapshots sums trash upkeep".split(' ')
-    {
-        let lines = upkeep.work.iter().filter(|work| work.name == name);
-        assert_eq!(
-            Vec::from_iter(lines.map(|work| work.error_count > 0)),
-            [name == "schedules"],
-            "{upkeep:?}"
-        );
-        assert!(own.iter().any(|worker| worker.name == name), "{name} is missing in {own:?}");
-    }
-    says(&own.iter().find(|worker| worker.error_count >= 2).unwrap().line, &["last error: no snapshot"]);
-    let log = cluster.nodes[0].log_text();
-    let warnings = Vec::from_iter(log.lines().filter(|line| line.contains("no snapshot of")));
-    assert_eq!(warnings.len(), 1, "{log}");
-    says(warnings[0], &["WARN", "pohmelfs::meta::jobs::schedules"]);
+    until("the upgrade", async || upgrade(&cluster)).await;
+    until("every job", async || {
+        let printed = cluster.command(&["workers", "--json"]).stdout;
+        let listed: RecoveryStatus = serde_json::from_slice(&printed).map_err(|e| e.to_string())?;
+        let own = cluster.nodes[0].status().await?.workers;
+        let is_shown = |name: &&str| {
+            listed.work.iter().any(|work| work.name == *name) && own.iter().any(|worker| worker.name == *name)
+        };
+        let missing = JOBS.into_iter().chain(["leader", "revocations"]).find(|name| !is_shown(name));
+        missing.map_or(Ok(()), |name| Err(format!("{name} is missing")))
+    })
+    .await;
 }
