@@ -85,8 +85,8 @@ async fn a_cluster_that_is_not_empty_stays_as_it_is() {
     std::fs::write(&bad, later).unwrap();
     refused(&cluster, &["restore", &file(&bad)], &["bad.dump", "version 2", "a later one"]);
     // This dump has a file version that the program knows, but a format level that is too new for it.
-    std::fs::write(&bad, [&bytes[..header + 4], &block_of_level(9)].concat()).unwrap();
-    refused(&cluster, &["restore", &file(&bad)], &["bad.dump", "has format level 9", "use a later version"]);
+    std::fs::write(&bad, [&bytes[..header + 4], &block_of_level(99)].concat()).unwrap();
+    refused(&cluster, &["restore", &file(&bad)], &["bad.dump", "has format level 99", "use a later version"]);
     refused(&cluster, &["restore", "/nowhere/at.all"], &["/nowhere/at.all", "No such file"]);
 
     // A data server of an unrelated cluster cannot register, even if its hello names no cluster. "Unrelated"
