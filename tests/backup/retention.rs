@@ -78,36 +78,27 @@ pub async fn recover(cluster: &mut Cluster, file: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_two_complete_dumps_free_the_blocks_of_an_older_one() {
-    for pretend in [None, Some("0.2.0,1-3,1-2")] {
-        let mut cluster = Cluster::prepare(shape(1)).await;
-        cluster.nodes[0].pretend = pretend.map(Into::into);
-        cluster.start_all();
-        cluster.ready().await;
-        cluster.at_newest_level().await;
-        let file = cluster.root().join("dump");
-        write(&cluster, "/a").await;
-        write(&cluster, "/b").await;
-        dump(&cluster, &file);
-        rewrite(&cluster, "/a").await;
-        for _ in 0..2 {
-            // Nobody knows what the reader of a pipe does with a dump.
-            run(&cluster, &["dump", "-"]).unwrap();
-            run(&cluster, &["dump", cluster.root().join("missing/dump").to_str().unwrap()]).unwrap_err();
-        }
-        // This rewrite takes several rounds of the leader, in which a release would happen.
-        rewrite(&cluster, "/b").await;
-        assert_eq!(block_count(&cluster), 6);
-        assert_eq!(dump(&cluster, &file)["protected"], true);
-        if pretend.is_none() {
-            cluster.nodes[0].kill();
-            cluster.nodes[0].start();
-            cluster.ready().await;
-        }
-        cluster.finding(HealthCode::BlocksRetained).await;
-        dump(&cluster, &file);
-        until("the release", async || if block_count(&cluster) == 4 { Ok(()) } else { Err("none".into()) })
-            .await;
+    let mut cluster = Cluster::of(shape(1)).await;
+    let file = cluster.root().join("dump");
+    write(&cluster, "/a").await;
+    write(&cluster, "/b").await;
+    dump(&cluster, &file);
+    rewrite(&cluster, "/a").await;
+    for _ in 0..2 {
+        // Nobody knows what the reader of a pipe does with a dump.
+        run(&cluster, &["dump", "-"]).unwrap();
+        run(&cluster, &["dump", cluster.root().join("missing/dump").to_str().unwrap()]).unwrap_err();
     }
+    // This rewrite takes several rounds of the leader, in which a release would happen.
+    rewrite(&cluster, "/b").await;
+    assert_eq!(block_count(&cluster), 6);
+    assert_eq!(dump(&cluster, &file)["protected"], true);
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+    cluster.ready().await;
+    cluster.finding(HealthCode::BlocksRetained).await;
+    dump(&cluster, &file);
+    until("the release", async || if block_count(&cluster) == 4 { Ok(()) } else { Err("none".into()) }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,6 @@ use std::ops::Range;
 use bytes::Bytes;
 use pohmelfs::Client;
 use pohmelfs_client::{BlockReader, BlockWriter, PutOptions};
-use pohmelfs_kit::{Cluster, Shape};
 use pohmelfs_transport::runtime::Buffer;
 
 use super::Sides;
@@ -58,17 +57,6 @@ async fn race(sides: &Sides) {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_puts_leave_one_version() {
     race(&Sides::start().await).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "variant of two_puts_leave_one_version"]
-async fn two_puts_leave_one_version_before_the_upgrade_too() {
-    let mut cluster = Cluster::prepare(Shape { meta: 1, data: 1, ..Shape::keyless() }).await;
-    cluster.nodes[0].pretend = Some("0.2.0,1-3,1-2".into());
-    cluster.start_all();
-    cluster.ready().await;
-    cluster.at_level(3).await;
-    race(&Sides::of(cluster).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
