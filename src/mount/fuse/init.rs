@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(negotiated.io_len_max, 1 << 20);
         assert_ne!(answer.flags2 & 1 << 12, 0, "the mount asks for SYNCFS");
         assert_eq!((answer.write, answer.pages, answer.time_gran), (1 << 20, 256, 1));
-        assert_eq!(negotiated.capabilities & cap::WRITEBACK_CACHE, 0);
+        assert_eq!(negotiated.capabilities & 1 << 16, 0, "the kernel does not collect writes");
         assert_ne!(negotiated.capabilities & cap::DIRECT_IO_ALLOW_MMAP, 0);
 
         let Init::Agreed(answer, negotiated) = negotiate(&asked(7, 45, u64::MAX), &options, false, PAGE)
