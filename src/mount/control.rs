@@ -58,6 +58,8 @@ pub struct QuotaReport {
     #[serde(flatten)]
     pub own: Quota,
     /// For a directory, the other quotas that limit writes there. One above the mount point has no path.
+    /// The answer for a user or a group lacks this field.
+    #[serde(default)]
     pub others: Vec<Quota>,
 }
 

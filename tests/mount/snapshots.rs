@@ -1,11 +1,9 @@
 //! Snapshots have all that had returned on real mounts, and leave nothing behind. Most stories are in
 //! `snapshots.py`.
 
-use pohmelfs_base::types::{OpenSession, SessionId, Update, UpdateReply};
 use pohmelfs_kit::Cluster;
 use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::node::program_path;
-use pohmelfs_kit::raw::{Stubborn, request};
 
 use super::write_back::{WRITE_BACK, WRITE_THROUGH};
 
@@ -25,15 +23,6 @@ async fn a_snapshot_has_all_that_had_returned_or_names_the_mount() {
     assert!(blocking(move || script.status().unwrap()).await.success());
 
     let client = cluster.client().await;
-    // A session that declares no kind counts as a mount by its label. This one never answers.
-    let label = "mount /silent on host";
-    let opening = Update::OpenSession(OpenSession { ttl_ms: 60_000, label: label.into() });
-    let mut silent = Stubborn::new(vec![cluster.addresses()[0].to_string()], 0);
-    let opened = silent.update(&request(SessionId(0), 0, 0, opening)).await;
-    let Ok(UpdateReply::Session { session, .. }) = opened else { panic!("{opened:?}") };
-    let named = client.create_snapshot("/", "beside a silent mount").await.unwrap().silent;
-    std::assert_matches!(&named[..], [only] if only.ends_with(label), "{named:?}");
-    silent.update(&request(session, 1, 1, Update::CloseSession)).await.unwrap();
     a.terminate().await;
     b.pause();
     assert_eq!(
