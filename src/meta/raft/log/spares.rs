@@ -15,7 +15,6 @@ use crate::runtime;
 use crate::runtime::disk::{Disk, DiskFile};
 
 /// The spares of a log.
-
 pub(super) struct Spares {
     /// The kind and salt of the segments that reuse a file.
     behind: Behind,

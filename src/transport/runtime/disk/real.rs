@@ -286,7 +286,8 @@ impl Disk for RealDisk {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         let file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
-        file.try_lock()?;
+        // `File::try_lock` would drop the error number, which the watchdog passes on.
+        rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive)?;
         Ok(Box::new(RealLock(file)))
     }
 
