@@ -85,10 +85,9 @@ fn distrust_view(dir: &Path) {
 async fn alone(shape: Shape) -> (Cluster, PathBuf) {
     let cluster = Cluster::of(Shape { meta: 1, data: 0, ..shape }).await;
     let dir = cluster.nodes[0].dir.clone();
-    let second = dir.join("log/0000000000000002.raftlog");
-    until("a second segment", async || second.metadata().map_err(|e| e.to_string())).await;
-    let mirror = second.with_extension("mirror");
-    until("its mirror", async || mirror.metadata().map_err(|e| e.to_string())).await;
+    // The segment of the founding gets its duplicate last, in the background.
+    let duplicate = dir.join("log/0000000000000001.mirror");
+    until("a duplicate of the log", async || duplicate.metadata().map_err(|e| e.to_string())).await;
     mkdirs(&cluster, "dir", 30).await;
     (cluster, dir)
 }
