@@ -96,7 +96,7 @@ function showMissing({ data, groups, leader }) {
 
 function showRecovery({ upkeep }) {
   const remarks = (w) => [w.waits_for && `Waits for ${w.waits_for}.`, w.last_error && `Last error: ${w.last_error}`];
-  update($("upkeep"), table(upkeep?.work ?? [], "No leader has told the work of the cluster.", [
+  update($("recovery"), table(upkeep?.work ?? [], "No leader has told the work of the cluster.", [
     ["work", "", (w) => w.name],
     ["state", "", (w) => pill(w.state)],
     ["blocks left", "n", (w) => number(w.blocks_left)],

@@ -107,7 +107,7 @@ async fn clients_and_workers_are_listed(browser: &mut Browser) {
     browser.click("Work").await;
     browser.shows("#missing", "No replica is known to be missing").await;
     for work in ["repair", "drain", "rebalance"] {
-        browser.shows("#upkeep", work).await;
+        browser.shows("#recovery", work).await;
     }
     for worker in ["scrub", "catch", "reclaim"] {
         browser.shows("#workers", worker).await;
