@@ -10,7 +10,10 @@ use super::{TOO_OLD, says, upgrade};
 
 /// A running cluster of this program that has format level 7.
 async fn migrating(shape: Shape) -> Cluster {
-    let mut cluster = Cluster::prepare(shape).await;
+    start_migrating(Cluster::prepare(shape).await).await
+}
+
+async fn start_migrating(mut cluster: Cluster) -> Cluster {
     for index in cluster.meta_indexes() {
         cluster.nodes[index].pretend = Some(TOO_OLD.into());
         cluster.nodes[index].start();
@@ -74,9 +77,17 @@ async fn a_cluster_serves_only_operators_until_a_majority_has_raised_its_level()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_with_two_sites_migrates_without_one_of_them() {
-    let sites =
-        "founding.sites = { names = ['a', 'b'], first = [1, 101], second = [2, 102], tie_breaker = 3 }\n";
-    let mut cluster = migrating(Shape { data: 2, meta_keys: sites.into(), ..Shape::default() }).await;
+    let sites = "names = ['a', 'b']\nfirst = [1, 101]\nsecond = [2, 102]\ntie_breaker = 3";
+    let cluster = Cluster::prepare(Shape { data: 2, ..Shape::default() }).await;
+    for node in cluster.meta() {
+        let mut own = std::fs::read_to_string(&node.config).unwrap();
+        for table in ["limits", "timers", "peers"] {
+            own = own.replace(&format!("[{table}]"), &format!("[meta.{table}]"));
+        }
+        std::fs::write(&node.config, format!("[founding.sites]\n{sites}\n[meta]\n{own}")).unwrap();
+    }
+    let mut cluster = start_migrating(cluster).await;
+    run(&cluster, &["cluster", "sites", "wait", "--timeout", "90"], true);
     for of_site_b in [1, 4] {
         cluster.nodes[of_site_b].kill();
     }
