@@ -130,7 +130,7 @@ fn the_released_program_has_no_feature_for_tests() {
     let tree = cargo("tree --locked --package=pohmelfs --edges=normal --prefix=none --format={f}|{p}");
     let ours = tree.lines().filter_map(|line| line.split_once("|pohmelfs"));
     let features: BTreeSet<&str> = ours.flat_map(|(features, _)| features.split_terminator(',')).collect();
-    assert_eq!(features, ["default", "server"].into());
+    assert_eq!(features, ["default", "internal", "server"].into());
 }
 
 /// If the Python module turned on a feature of another crate, its tests would compile the workspace again.

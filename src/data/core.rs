@@ -18,9 +18,9 @@ use super::import_turns::Turns;
 use super::meta_servers::MetaChannels;
 use super::published_guard::PublishedGuard;
 use super::recovery_throttle::Throttle;
-use super::store::{BlockStore, DiskUser, HighWaterMark, StoreError};
+use super::store::{BlockStore, DiskUser, HighWaterMark, Spread, StoreError};
 use super::worker::Worker;
-use crate::config::DataConfig;
+use crate::config::{DataConfig, DirectoryMode};
 use crate::net::{Channel, ChannelOptions, ChannelPool, Server};
 use crate::runtime::{self, Instant};
 use crate::types::sites::Sites;
@@ -234,6 +234,14 @@ pub(super) struct Rates {
     pub write: u64,
 }
 
+/// How the configuration spreads blocks over the directories.
+pub(super) fn spread(config: &DataConfig) -> Spread {
+    match config.mode {
+        DirectoryMode::Spread => Spread::Spread,
+        DirectoryMode::Mirror => Spread::Copies(config.mirror_count),
+    }
+}
+
 impl DataCore {
     pub(super) fn new(
         config: DataConfig,
@@ -347,7 +355,7 @@ impl DataCore {
 
     /// How many blocks the working directories can write at a time; at least one.
     pub(super) fn disk_count(&self) -> usize {
-        let copy_count = super::status::spread(&self.config).copy_count().max(1);
+        let copy_count = spread(&self.config).copy_count().max(1);
         (self.store.working_directories().count() / usize::from(copy_count)).max(1)
     }
 

@@ -9,9 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
-use super::core::DataCore;
+use super::core::{DataCore, spread};
 use super::meta_servers::unexpected;
-use super::status::spread;
 use super::worker::Worker;
 use crate::runtime::{self, Instant};
 use crate::types::Orders;

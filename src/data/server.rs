@@ -8,10 +8,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use super::core::{DataCore, request_memory};
+use super::core::{DataCore, request_memory, spread};
 use super::meta_servers::MetaChannels;
 use super::service::{Entrance, LateEntrance, READ_MARGIN, frame_limit};
-use super::status::{DataStatusSource, spread};
+use super::status::DataStatusSource;
 use super::store::{BlockStore, CheckedDirectories, Identity, StoreConfig, StoreError, metered};
 use super::{
     catch_up, directories, disk_balancer, hand_over, health_checks, history_check, membership, reclaim,

@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-use super::core::{DataCore, REMOVED, Rates};
+use super::core::{DataCore, REMOVED, Rates, spread};
 use super::health_checks;
 use super::store::{DirectoryState, DirectoryUsage, Spread};
-use crate::config::{DataConfig, DirectoryMode};
 use crate::runtime;
 use crate::types::{BLOCK_LEN_MAX, NodeLoad};
 use crate::wire::message::{MetaReply, MetaRequest, Topic};
@@ -30,14 +29,6 @@ const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for fetching a report from a metadata server. To make the report, the metadata server may walk a
 /// directory tree of the namespace for up to three seconds.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(6);
-
-/// How the configuration spreads blocks over the directories.
-pub(super) fn spread(config: &DataConfig) -> Spread {
-    match config.mode {
-        DirectoryMode::Spread => Spread::Spread,
-        DirectoryMode::Mirror => Spread::Copies(config.mirror_count),
-    }
-}
 
 impl DataCore {
     /// Current load; the rates are those of the last seconds.

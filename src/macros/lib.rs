@@ -18,8 +18,9 @@ pub fn boxed(owner: TokenStream, function: TokenStream) -> TokenStream {
     expanded.unwrap_or_else(|error| error.into_compile_error().into())
 }
 
-/// Keeps a `pub` method from the users of the library: it is `pub(crate)` unless the feature `internal` is on,
-/// which only the other crates of the program ask for. Write it below [`macro@boxed`], or once for an `impl`.
+/// Keeps a `pub` method from the users of the library: it is `pub(crate)` unless the feature `internal` is
+/// on, which only the other crates of the program ask for. Write it below [`macro@boxed`], or once for an
+/// `impl`.
 #[proc_macro_attribute]
 pub fn internal(_: TokenStream, item: TokenStream) -> TokenStream {
     if cfg!(feature = "internal") {

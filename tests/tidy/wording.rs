@@ -15,6 +15,7 @@ const PARSERS: &[(&str, &str)] = &[
     ("src/cli/backup/nightly/openssh.rs", "the output of `ssh -G`"),
     ("src/cli/backup/nightly/ssh.rs", "a command line for ssh"),
     ("src/cli/local_paths.rs", "a user's command line"),
+    ("src/macros/lib.rs", "the words of Rust"),
     ("src/meta/state/database.rs", "sled has no kind of error for its lock"),
     ("src/mount/fs/open_files/size_limit.rs", "/proc"),
     ("src/mount/fuse/mountpoint.rs", "the output of fusermount"),

@@ -41,7 +41,7 @@ impl Claim {
         Self { session, number: number | Self::DELEGATION, inode }
     }
 
-    /// True if this `Claim` stands for a delegation (see [`Claim::DELEGATION`]), and not for a claim on a file.
+    /// True if this `Claim` stands for a delegation ([`Claim::DELEGATION`]), not for a claim on a file.
     #[must_use]
     pub const fn is_delegation(&self) -> bool {
         self.number & Self::DELEGATION != 0

@@ -10,11 +10,11 @@ use futures::future::try_join_all;
 
 use super::ranges::part;
 use crate::blocks::cached::Manner;
-use crate::blocks::consumer::Consumer;
 use crate::blocks::data_servers::Urgency;
 use crate::blocks::stream::AnyWriter;
 use crate::coherence::leases::AnswerSource;
 use crate::connection::unexpected;
+use crate::consumer::Consumer;
 use crate::types::{
     Access, Attr, Cookie, DirEntry, Extent, ExtentSource, FileKind, FsError, InodeId, Listed, Name,
     NamedInode, Query, QueryReply,

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::consumer::Consumer;
 use super::fair_semaphore::{FairPermit, FairSemaphore};
+use crate::consumer::Consumer;
 use crate::types::BLOCK_LEN_MAX;
 
 const BLOCK_LEN: usize = BLOCK_LEN_MAX as usize;

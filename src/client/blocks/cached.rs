@@ -15,12 +15,12 @@ use bytes::Bytes;
 use futures::FutureExt;
 use tokio::sync::Semaphore;
 
-use super::consumer::Consumer;
 use super::data_servers::Urgency;
 use super::fetches::{Driver, Fetch, Fetches, Unread};
 use super::sector_cache::Keep;
 use super::transfers::Transfers;
 use crate::connection::tokens::Tokens;
+use crate::consumer::Consumer;
 use crate::runtime;
 use crate::types::{BlockRef, PAGE_LEN, SECTOR_LEN};
 

@@ -27,9 +27,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::backlog::Queued;
-use super::consumer::Consumer;
 use super::data_servers::{DataAnswer, DataServer, MOVING_MAX};
 use super::flow_control::{Flow, Flows, Lane, SlotTicket, Via};
+use crate::consumer::Consumer;
 use crate::runtime::{self, Instant};
 use crate::types::{BLOCK_LEN_MAX, BlockRef, NodeId};
 use crate::wire::RpcError;

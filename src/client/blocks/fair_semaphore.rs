@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::consumer::Consumer;
+use crate::consumer::Consumer;
 use crate::runtime::{FairQueue, QueueTicket};
 
 /// A capacity in any unit, such as bytes.

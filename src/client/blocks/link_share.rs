@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::consumer::Consumer;
 use super::drain::Drain;
 use super::fair_semaphore::{FairPermit, FairSemaphore};
+use crate::consumer::Consumer;
 use crate::runtime::{self, Instant};
 
 /// A rival counts for this long after its last transfer, because a stream has gaps.

@@ -1,6 +1,6 @@
 //! Blocks on data servers: storing and reading them, and the memory that they need on the way.
 //!
-//! Reading order: `consumer`, `fair_semaphore`, `budget`, `drain`, `backlog`, `link_share`, `store_share` and
+//! Reading order: `fair_semaphore`, `budget`, `drain`, `backlog`, `link_share`, `store_share` and
 //! `sharers`, by which users share the memory, the link and the disks. Then `short_reads`, `read_rate`,
 //! `data_servers`, `nearby`, `sector_cache`, `fetches`, `policy_cache`, `transfers`, `upload`, `download`,
 //! `paced_read`, `local_cache`, `cached`, `stream`, `policies`, `copy`, `wait_for_space`, `abandoned`,
@@ -14,7 +14,6 @@ pub(super) mod backlog;
 pub(super) mod budget;
 pub(super) mod cached;
 mod chunked_upload;
-pub(super) mod consumer;
 mod copy;
 pub(super) mod data_servers;
 mod depth;

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::consumer::Consumer;
 use super::drain::Drain;
 use super::fair_semaphore::{FairPermit, FairSemaphore};
 use super::link_share::{RIVAL_FOR, turn_while_moving};
+use crate::consumer::Consumer;
 use crate::runtime::{self, Instant};
 use crate::types::BLOCK_LEN_MAX;
 

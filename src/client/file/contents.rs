@@ -20,10 +20,10 @@ use crate::types::{
 
 use super::unpublished::PUBLISH_EXTENTS_MAX;
 use crate::blocks::backlog::Backlog;
-use crate::blocks::consumer::Consumer;
 use crate::blocks::stream::{AnyReader, DynReader};
 use crate::blocks::upload::BlockIds;
 use crate::connection::metadata::session::{Handle, Session};
+use crate::consumer::Consumer;
 use crate::{Client, ClientError};
 
 /// The extents and the size of a file.

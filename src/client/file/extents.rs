@@ -19,10 +19,10 @@ use crate::types::{
 };
 
 use crate::blocks::cached::{BlockPart, Gathered, Manner};
-use crate::blocks::consumer::Consumer;
 use crate::blocks::data_servers::Urgency;
 use crate::blocks::fetches::Unread;
 use crate::connection::limits::prepaid;
+use crate::consumer::Consumer;
 use crate::core::Core;
 use crate::{Client, ClientError};
 

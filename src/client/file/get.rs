@@ -20,12 +20,12 @@ use crate::types::{Access, Attr, FileKind, FsError, InodeId, Version};
 
 use super::extents::{Content, PieceSource, PlanPage, ReadPiece};
 use crate::blocks::cached::Manner;
-use crate::blocks::consumer::Consumer;
 use crate::blocks::data_servers::Urgency;
 use crate::blocks::drain::Drain;
 use crate::blocks::fair_semaphore::FairPermit;
 use crate::blocks::stream::{AnyWriter, BlockWriter, DynWriter};
 use crate::connection::limits::prepaid;
+use crate::consumer::Consumer;
 use crate::error::At;
 use crate::{Client, ClientError};
 

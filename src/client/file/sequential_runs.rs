@@ -16,9 +16,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::blocks::consumer::Consumer;
 use crate::blocks::fetches::Fetch;
 use crate::blocks::sharers::{Sharer, Sharers};
+use crate::consumer::Consumer;
 use crate::types::{BLOCK_LEN_MAX, SECTOR_LEN};
 
 const BLOCK: u64 = BLOCK_LEN_MAX as u64;

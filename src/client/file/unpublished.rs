@@ -22,9 +22,9 @@ use super::write_buffer::Dirty;
 use crate::ClientError;
 use crate::blocks::backlog::Backlog;
 use crate::blocks::budget::{CountedBytes, Tally};
-use crate::blocks::consumer::Consumer;
 use crate::blocks::upload::BlockIds;
 use crate::coherence::claims::HeldClaim;
+use crate::consumer::Consumer;
 
 /// Maximum number of extents in one publish. Such a publish takes some tens of KiB in the raft log.
 pub(super) const PUBLISH_EXTENTS_MAX: usize = 1000;

@@ -1,8 +1,8 @@
 //! Checks that an update changes only what it has declared ([`Touched`]). Leases are recalled by the
 //! declaration, so any other change would leave stale records on other clients.
 //!
-//! `apply` runs each client update through [`checked`]. The check runs in all tests and in the simulation, and
-//! not in the program that ships.
+//! `apply` runs each client update through [`checked`]. The check runs in all tests and in the simulation,
+//! and not in the program that ships.
 //! Holds: the check changes no record, and reads none that `apply` does not read anyway.
 //! Not here: records that belong to no inode, and the leader's own commands.
 

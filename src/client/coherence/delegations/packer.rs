@@ -22,13 +22,13 @@ use super::Delegations;
 use super::log::{BatchBounds, LogEntry};
 use super::packed_files::UPLOAD_PATIENCE;
 use crate::ClientError;
-use crate::blocks::consumer::Consumer;
 use crate::blocks::sent_once;
 use crate::blocks::transfers::Transfers;
 use crate::blocks::upload::BlockIds;
 use crate::connection::Connection;
 use crate::connection::link_speed::Uplink;
 use crate::connection::metadata::session::Session;
+use crate::consumer::Consumer;
 use crate::runtime::{self, Task};
 use crate::types::BlockRef;
 

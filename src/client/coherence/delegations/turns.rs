@@ -53,8 +53,8 @@ fn contents_len(update: &Update) -> usize {
 }
 
 impl Delegations {
-    /// True if `user` must not log this update without a [`LogTurn`]. A file gets its turn before it packs its
-    /// bytes. Bytes for which a sync waits need none, because their writer cannot run ahead.
+    /// True if `user` must not log this update without a [`LogTurn`]. A file gets its turn before it packs
+    /// its bytes. Bytes for which a sync waits need none, because their writer cannot run ahead.
     pub(crate) fn needs_turn(&self, user: u32, update: &Update, packing: PublishPacking) -> bool {
         if packing == PublishPacking::Inline || contents_len(update) > INLINE_LEN_MAX {
             return false;
