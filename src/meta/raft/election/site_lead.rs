@@ -35,8 +35,8 @@ const LEASES_NEW: u32 = 8;
 const STEADY: Duration = Duration::from_secs(10);
 /// The pauses between hand-overs that do not succeed. Each leaves the leader's site time to go on alone.
 const RESTS: Backoff = Backoff::new(STEADY, Duration::from_secs(320));
-/// The pauses while the site that is ahead is out of reach. The leader's site cannot go on alone then, so
-/// longer ones would only prolong the halt.
+/// The pauses while the site that is ahead is out of reach, or waits for the lead from the tie-breaker. The
+/// other site cannot go on alone then, so longer ones would only prolong the halt.
 const RESTS_WHILE_HALTED: Backoff = Backoff::new(STEADY, STEADY);
 
 /// The order in which voters should lead: the lowest first.
@@ -171,7 +171,8 @@ impl Consensus {
         let is_for_cut_only = self.sites().and_then(|stored| stored.leading()) != sites.leading();
         let successor = if sites.is_tie_breaker(self.node()) {
             let free = u32::try_from(self.members().voters.len()).unwrap_or(u32::MAX);
-            if attempts.rests(free, RESTS)
+            let pauses = if sites.ahead().is_some() { RESTS_WHILE_HALTED } else { RESTS };
+            if attempts.rests(free, pauses)
                 || (self.leading_site_lags(sites) && self.has_led_less_than(LEASES_AWAITED))
             {
                 return;
