@@ -302,5 +302,6 @@ fn a_reader_spreads_its_questions_and_passes_over_a_stopped_server() {
     assert_eq!([1, 2].map(|server| play.answers(server)), [before + 30, 30]);
     play.stage.hosts[1].is_paused = true;
     (100..161).for_each(|inode| assert_eq!(play.mode(InodeId(inode)), OLD));
-    assert_eq!(play.answers(2), 60);
+    // The other two servers take turns, and either may begin.
+    std::assert_matches!(play.answers(2), 59..=61);
 }
