@@ -37,8 +37,7 @@ pub struct MountOptions {
     pub separate: bool,
     /// All mounts of a filesystem have the same values for some options. This list names those of them that
     /// the user gave explicitly, spelled as in [`settings`](super::status::MountStatus::settings). For the
-    /// others, the values of the first mount apply. `pagecache` is on if it is in this list, and so is
-    /// a value of `fence`.
+    /// others, the values of the first mount apply. A value of `fence` is on if it is in this list.
     pub asked: Vec<&'static str>,
     /// The mount shows this snapshot of its `subdir`, read-only.
     pub snapshot: Option<String>,
@@ -48,8 +47,6 @@ pub struct MountOptions {
     pub site: Option<String>,
     /// The directories of `-o notify`, relative to the root of the mount.
     pub notify: Vec<PathBuf>,
-    /// The directories of `-o pagecache=DIR`, likewise. Empty if the option covers the whole mount.
-    pub page_cache: Vec<PathBuf>,
     /// See `ClientOptions::session_ttl`.
     pub session_ttl: Option<Duration>,
     /// Options of the transport.
@@ -57,10 +54,6 @@ pub struct MountOptions {
 }
 
 impl MountOptions {
-    pub(crate) fn keeps_pages(&self) -> bool {
-        self.asked.contains(&"pagecache")
-    }
-
     pub(crate) fn fence(&self) -> FenceScope {
         FenceScope::ALL.into_iter().find(|scope| self.asked.contains(&scope.option())).unwrap_or_default()
     }

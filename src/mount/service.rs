@@ -13,7 +13,6 @@ pub mod crash_recovery;
 mod figures;
 pub mod handover;
 mod notify;
-mod page_cache;
 pub mod submounts;
 
 use std::path::{Path, PathBuf};
@@ -23,7 +22,7 @@ use std::time::Duration;
 use self::crash_recovery::Served;
 use self::figures::Status;
 use super::caches::Caches;
-use super::fs::{Atime, Echoes, FsOptions, MountFs, PageCacheDirs};
+use super::fs::{Atime, Echoes, FsOptions, MountFs};
 use super::fuse::{self, Mount, MountError, Notifier};
 use super::ipc::IpcStream;
 pub use super::options::MountOptions;
@@ -151,10 +150,7 @@ impl Service {
         let mut started = match predecessor {
             Predecessor::None => {
                 let notify = notify::paths(&options.subdir, &options.notify);
-                match Box::pin(page_cache::find(&client, &options.subdir, &options.page_cache)).await {
-                    Ok(cached) => Self::mount(&client, dir, &options, &notify, cached.as_ref(), false).await,
-                    Err(error) => Err(StartError::Subdir(error)),
-                }
+                Self::mount(&client, dir, &options, &notify, false).await
             }
             Predecessor::Running(link) => Box::pin(Self::take_over(&client, options, &link)).await,
             Predecessor::Dead(dead, link) => {
@@ -192,7 +188,6 @@ impl Service {
         dir: &Path,
         options: &MountOptions,
         notify: &[PathBuf],
-        cached: Option<&PageCacheDirs>,
         is_dead: bool,
     ) -> Result<Self, StartError> {
         if let Some(name) = &options.snapshot {
@@ -212,17 +207,16 @@ impl Service {
         let options = &MountOptions { write_back: Some(write_back), atime, ..options.clone() };
         let unreached = super::reachability::warning(client).await;
         let unpinned = Box::pin(notify::pin_root(client, root.inode)).await;
-        let uncached = Box::pin(page_cache::warnings(client, dir, cached)).await;
         let may_share = !options.separate && rustix::process::geteuid().is_root();
         // Keep other mounts from starting until they can find this one.
         let _turn = if may_share { StartTurn::wait().await } else { None };
-        let others = Others::find(client, notify, cached).await;
+        let others = Others::find(client, notify).await;
         if is_dead {
             // As late as possible, because programs could write into the bare directory.
             crash_recovery::detach(dir).await?;
         }
         let (joined, mut warnings) = others.join(dir, options).await;
-        warnings.extend(unreached.into_iter().chain(unpinned).chain(uncached));
+        warnings.extend(unreached.into_iter().chain(unpinned));
         if write_back && !options.fuse.read_only {
             warnings.extend(unmount::missing_helper());
         }
@@ -238,7 +232,6 @@ impl Service {
             let starting =
                 Server::start_notifying(client, dir, options, root.inode, notify, is_dead, &mut warnings);
             let server = Box::pin(starting).await?;
-            server.fs.keep_pages_in(cached.cloned());
             Behind::Own(Box::new(server))
         };
         warnings.iter().for_each(|warning| logs::warn!("{warning}"));
@@ -468,7 +461,6 @@ impl Server {
     ) -> Result<Self, StartError> {
         let notifier = Notifier::default();
         let fs = MountFs::new(client.clone(), fs_options(options, root), notifier.clone());
-        fs.keep_pages(options.keeps_pages());
         fs.set_fence(options.fence());
         if let Some(number) = snapshot {
             fs.snapshots().show_snapshot(number);

@@ -23,7 +23,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use rustix::mount::{UnmountFlags, unmount};
 
-use super::fs::{Atime, PageCacheDirs};
+use super::fs::Atime;
 use super::fuse::mountinfo::{Changes, MountEntry, mounts};
 use super::fuse::{self, Errno, MountError};
 use super::ipc::send_descriptor;
@@ -125,7 +125,6 @@ pub(super) fn settings(options: &MountOptions) -> BTreeMap<String, String> {
         ("memory", options.memory_max.to_string()),
         ("transport", options.fuse.transport.name().to_owned()),
         ("sync", yes(options.fuse.sync)),
-        ("pagecache", yes(options.keeps_pages())),
         ("long_cookies", yes(options.long_cookies)),
         ("direct_io", options.fuse.direct_io.map_or_else(|| "auto".to_owned(), yes)),
         ("fence", options.fence().name().to_owned()),
@@ -159,14 +158,8 @@ pub(super) fn notify_setting(dirs: &[PathBuf]) -> Option<(String, String)> {
     (!dirs.is_empty()).then(|| (NOTIFY.to_owned(), dirs.join("\n")))
 }
 
-/// The entry in the `settings` that lists the directories of `-o pagecache=DIR`, separated by newlines.
-const PAGE_CACHE_DIRS: &str = "pagecache_dirs";
-
-/// The settings of `-o pagecache=DIR`. The entry `pagecache` keeps coherent mounts from joining.
-pub(super) fn page_cache_settings(cached: Option<&PageCacheDirs>) -> Vec<(String, String)> {
-    let Some(cached) = cached else { return Vec::new() };
-    vec![("pagecache".to_owned(), "yes".to_owned()), (PAGE_CACHE_DIRS.to_owned(), cached.shown.clone())]
-}
+/// The entry in the `settings` with which a program of the last release says that its reads may be stale.
+const STALE_PAGES: &str = "pagecache";
 
 /// A filesystem on this machine that shows the same cluster.
 struct Other {
@@ -178,8 +171,6 @@ struct Other {
     own_ttl: Option<(String, String)>,
     /// True if its `-o notify` covers the directories that the new mount names.
     notifies: bool,
-    /// True if both mounts name the same directories in `-o pagecache`, or both name none.
-    caches_alike: bool,
 }
 
 /// All filesystems of the same cluster that this process can see.
@@ -191,7 +182,7 @@ pub(super) const SNAPSHOT: &str = "snapshot";
 impl Others {
     /// Asks all mounts for their cluster. A mount whose program has ended is ignored, because it shows no
     /// files.
-    pub(super) async fn find(client: &Client, notify: &[PathBuf], cached: Option<&PageCacheDirs>) -> Self {
+    pub(super) async fn find(client: &Client, notify: &[PathBuf]) -> Self {
         let cluster = client.map().cluster;
         let key = key_serial(client);
         let mut filesystems: BTreeMap<String, Vec<MountEntry>> = BTreeMap::new();
@@ -205,8 +196,7 @@ impl Others {
             let theirs = status.settings.get(NOTIFY).map_or("", String::as_str);
             let notifies = notify.iter().all(|dir| theirs.lines().any(|top| dir.starts_with(top)));
             let has_same_key = status.settings.get(KEY) == key.as_ref();
-            let caches_alike = status.settings.get(PAGE_CACHE_DIRS) == cached.map(|cached| &cached.shown);
-            Some(Other { has_same_key, own_ttl: ttl_setting(client), notifies, caches_alike, entries, status })
+            Some(Other { has_same_key, own_ttl: ttl_setting(client), notifies, entries, status })
         });
         let found = join_all(asked).await.into_iter().flatten();
         Self(found.filter(|other| other.is_of(cluster)).collect())
@@ -294,12 +284,10 @@ impl Other {
                 "the program of {other} serves that directory alone (it was mounted with the option separate, or by an older version)"
             ));
         }
-        if !self.caches_alike {
-            return Some("they were not mounted with -o pagecache for the same directories".to_owned());
-        }
-        let keeps_pages = options.keeps_pages() || self.status.settings.contains_key(PAGE_CACHE_DIRS);
-        if !keeps_pages && self.status.settings.get("pagecache").is_some_and(|value| value == "yes") {
-            return Some(format!("{other} has pagecache=yes, not no"));
+        if self.status.settings.get(STALE_PAGES).is_some_and(|value| value == "yes") {
+            return Some(format!(
+                "{other} runs an older version with -o pagecache, whose reads may be stale"
+            ));
         }
         if !self.notifies {
             return Some(format!("{other} was not mounted with -o notify for these directories"));

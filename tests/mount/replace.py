@@ -194,7 +194,7 @@ def failures() -> None:
 
 
 def history() -> None:
-    pohmelfs("mount", "-o", f"log=log,pagecache=dir,cache={os.path.abspath('cache')}", "m")
+    pohmelfs("mount", "-o", f"log=log,cache={os.path.abspath('cache')}", "m")
     os.mkdir("m/dir")
     Path("m/dir/file").write_text("old")
     pohmelfs("quota", "set", "/dir", "--bytes", "8M")
@@ -205,7 +205,6 @@ def history() -> None:
         for directory in "mn":
             pohmelfs("mount", "--replace", directory)
         assert past.read() == Path("n/file").read_text() == "old"
-    assert (stats()["settings"]["pagecache"], stats()["settings"]["pagecache_dirs"]) == ("yes", "/dir")
     # This fits only if the successor has released the room that the write has reserved.
     Path("large").write_bytes(b"l" * ((8 << 20) - 100))
     pohmelfs("fs", "put", "large", "/dir")

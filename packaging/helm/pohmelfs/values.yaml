@@ -19,7 +19,7 @@ driver:
   # The directory of the cluster that has the volumes.
   root: /volumes
   kubeletDir: /var/lib/kubelet
-  # Options of each node's mount, such as memory=1G, nowriteback or pagecache=DIR.
+  # Options of each node's mount, such as memory=1G or nowriteback.
   mountOptions: []
   nodeSelector: {kubernetes.io/os: linux}
   # These two are for the pods `mount` and `node`, which must run wherever a pod has a volume.

@@ -126,8 +126,6 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
     let caches = given.caches(dir, args.memory).map_err(Failure::usage)?;
     let (subdir, snapshot) = what_to_show(args, &given)?;
     let notify = dirs_to_notify(args, &given, snapshot.is_some())?;
-    // The kernel keeps the pages of a snapshot in any case.
-    let page_cache = if snapshot.is_none() { given.page_cache_dirs() } else { Vec::new() };
     let log_file = args.log_file.clone().or_else(|| given.log_file.clone());
     let cluster = launch.servers(global.servers())?;
     if args.fake {
@@ -161,7 +159,6 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
         read_from: given.read_from,
         site: given.site.or_else(|| global.own_site.clone()),
         notify,
-        page_cache,
         session_ttl: given.session_ttl,
         fuse,
     };
@@ -201,7 +198,6 @@ fn asked_options(args: &MountArgs, given: &options::Given) -> Vec<&'static str> 
         (given.fence.is_some(), "fence"),
         (given.fence.is_some(), given.fence.unwrap_or_default().option()),
         (given.long_cookies, "long_cookies"),
-        (given.keeps_all_pages(), "pagecache"),
         (given.write_back.is_some(), "writeback"),
     ];
     asked.iter().filter(|(is_asked, _)| *is_asked).map(|(_, name)| *name).collect()

@@ -1,6 +1,5 @@
 //! Parses mount options, as mount(8) and fstab pass them, and the values of flags.
 
-use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
@@ -46,8 +45,6 @@ pub(super) struct Given {
     pub(super) memory: Option<usize>,
     cache: Option<PathBuf>,
     cache_size: Option<usize>,
-    /// The directories of `pagecache`, relative to the root of the mount.
-    page_cache: BTreeSet<PathBuf>,
     /// The directories of `notify`, relative to the root of the mount.
     pub(super) notify: Vec<PathBuf>,
     pub(super) timeout: Option<Duration>,
@@ -92,9 +89,6 @@ impl Given {
             {
                 return Err("-o cache: give an absolute path on a local disk, outside the mount");
             }
-            _ if !self.page_cache.is_empty() && self.fuse.direct_io == Some(true) => {
-                return Err("-o pagecache and direct_io contradict each other: give one of them");
-            }
             _ => {}
         }
         Ok(Caches {
@@ -102,16 +96,6 @@ impl Given {
             disk: self.cache.clone().map(|dir| (dir, self.cache_size.map_or(CACHE_SIZE, |len| len as u64))),
             is_inherited: false,
         })
-    }
-
-    /// True if `pagecache` covers the whole mount.
-    pub(super) fn keeps_all_pages(&self) -> bool {
-        self.page_cache.contains(Path::new(""))
-    }
-
-    /// The directories to which `pagecache` is confined, if it is.
-    pub(super) fn page_cache_dirs(&self) -> Vec<PathBuf> {
-        if self.keeps_all_pages() { Vec::new() } else { self.page_cache.iter().cloned().collect() }
     }
 
     /// Which reads set access times.
@@ -146,6 +130,8 @@ const PASSED_OVER: &[&str] = &[
     "nomand",
     "silent",
     "loud",
+    "pagecache",
+    "nopagecache",
     // The table of mounts shows the following options, so mount(8) passes them on at a remount.
     "user_id",
     "group_id",
@@ -240,7 +226,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
             "list_ttl" | "call_window" => {}
             "atime" | "relatime" | "strictatime" | "noatime" => given.no_atime = name == "noatime",
             "diratime" | "nodiratime" => given.no_dir_atime = name == "nodiratime",
-            "direct_io" | "nodirect_io" | "writeback" | "nowriteback" | "nopagecache" if option != name => {
+            "direct_io" | "nodirect_io" | "writeback" | "nowriteback" if option != name => {
                 let on = name.trim_start_matches("no");
                 return Err(format!("-o {name} takes no value: use {on} or no{on}"));
             }
@@ -251,11 +237,6 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
             "long_cookies" => given.long_cookies = true,
             "cache" => given.cache = Some(PathBuf::from(value("a directory")?)),
             "cache_size" => given.cache_size = Some(size(value("a size")?).map_err(named)?),
-            "pagecache" if option == name => given.page_cache.extend([PathBuf::new()]),
-            "pagecache" => {
-                given.page_cache.extend([cached_dir(value("a directory of the mount")?).map_err(named)?])
-            }
-            "nopagecache" => given.page_cache.clear(),
             "writeback" | "nowriteback" => given.write_back = Some(name == "writeback" && !given.dir_sync),
             "dirsync" => (given.dir_sync, given.write_back) = (true, Some(false)),
             "key" => given.key = Some(PathBuf::from(value("a file")?)),
@@ -277,16 +258,6 @@ pub(super) fn inner_dir(text: &str) -> Result<PathBuf, String> {
         return Err(format!("{text:?}: give a path from the root of the mount, without `..`"));
     }
     Ok(dir)
-}
-
-/// Parses the directory of `pagecache`. Whoever writes `pagecache=no` means no directory.
-fn cached_dir(text: &str) -> Result<PathBuf, String> {
-    if ["yes", "no", "on", "off", "true", "false", "1", "0"].contains(&text) {
-        return Err(format!(
-            "use pagecache or nopagecache, or pagecache=/{text} for a directory of this name"
-        ));
-    }
-    Ok(inner_dir(text)?.components().filter(|part| *part != Component::CurDir).collect())
 }
 
 /// Parses a size in bytes, such as `256M`.
@@ -378,21 +349,12 @@ mod tests {
     }
 
     #[test]
-    fn pagecache_covers_the_whole_mount_or_the_named_directories() {
-        let scope =
-            |list: &str| parse(list, false).map(|given| (given.keeps_all_pages(), given.page_cache_dirs()));
-        let named = vec![PathBuf::from("no"), PathBuf::from("sw/x")];
-        assert_eq!(scope("pagecache=./sw/x/,pagecache=/no"), Ok((false, named)));
-        for whole in ["pagecache", "pagecache=/", "pagecache=.", "pagecache=sw,pagecache"] {
-            assert_eq!(scope(whole), Ok((true, Vec::new())), "{whole}");
+    fn pagecache_is_valid_and_changes_nothing() {
+        let meaning = |list: &str| format!("{:?}", parse(list, false).unwrap());
+        for option in ["pagecache", "pagecache=sw", "pagecache=/sets/now", "nopagecache"] {
+            assert_eq!(meaning(&format!("direct_io,{option}")), meaning("direct_io"), "{option}");
+            assert_eq!(unapplied(option, "pagecache=data"), [""; 0]);
         }
-        assert_eq!(scope("pagecache,pagecache=sw,nopagecache"), Ok((false, Vec::new())));
-        for bad in ["pagecache=", "pagecache=no", "pagecache=sw/../home", "nopagecache=sw"] {
-            assert!(scope(bad).unwrap_err().contains("pagecache"), "{bad}");
-        }
-        assert!(parse("pagecache=sw,direct_io", false).unwrap().caches(Path::new("/m"), None).is_err());
-        assert_eq!(unapplied("pagecache=/sw/", "pagecache=sw"), [""; 0]);
-        assert_eq!(unapplied("pagecache=data", "pagecache=sw"), ["pagecache"]);
     }
 
     #[test]

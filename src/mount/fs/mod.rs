@@ -78,7 +78,6 @@ use self::fence::Fence;
 pub use self::fence::FenceScope;
 use self::inotify::Inotify;
 pub(crate) use self::inotify::{EchoPosition, Echoes, Feed, HandedNames, OwedEchoes, Paused};
-pub(crate) use self::kernel::PageCacheDirs;
 use self::kernel::page_faults::fill_patiently;
 use self::kernel::{
     Arrival, CreateRaces, KernelCache, LostPages, Mappings, OwnerCache, PageCache, PinnedReads, ReadRequest,
@@ -322,22 +321,6 @@ impl MountFs {
 
     pub(crate) fn inotify(&self) -> &Arc<Inotify> {
         &self.shared.inotify
-    }
-
-    /// Turns `-o pagecache` on or off.
-    pub(crate) fn keep_pages(&self, is_on: bool) {
-        self.shared.page_cache.set_on(is_on);
-    }
-
-    /// Turns `-o pagecache` on for some directories, if there are any.
-    pub(crate) fn keep_pages_in(&self, dirs: Option<PageCacheDirs>) {
-        if let Some(dirs) = dirs {
-            self.shared.page_cache.set_dirs(dirs);
-        }
-    }
-
-    pub(crate) fn page_cache_dirs(&self) -> Option<&PageCacheDirs> {
-        self.shared.page_cache.dirs()
     }
 
     /// Notes the minor device number that the kernel has given to the filesystem.

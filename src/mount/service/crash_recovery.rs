@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::submounts::{self, NotedSubmount, Shown, Submounts};
 use super::{Behind, HOPELESS_CLOSE_TIMEOUT, MountOptions, Server, Service, StartError, not_stored};
 use crate::client::{Client, ClientError};
-use crate::fs::{Backlog, PageCacheDirs};
+use crate::fs::Backlog;
 use crate::fuse::mountinfo::{self, Line, MountEntry};
 use crate::fuse::{self, Connection, Errno, MountError, Request, Shows, Submount};
 use crate::ipc::IpcStream;
@@ -277,19 +277,11 @@ impl Service {
         // The mounted directory may have another path in the cluster by now.
         let own = places.iter().find(|(_, dir)| dir == own_dir).map_or(options, |(options, _)| options);
         let notify = super::notify::paths(&own.subdir, &options.notify);
-        let found = Box::pin(super::page_cache::find(client, &own.subdir, &options.page_cache)).await;
-        // The other directories come back even if the first one is gone.
-        let cached = found.unwrap_or_else(|error| {
-            logs::warn!(%error, "-o pagecache has no effect any more");
-            None
-        });
         let mut service: Option<Self> = None;
         for (options, dir) in places {
             let recovered = match &service {
-                Some(first) => first.recover_also(client, &dir, options, cached.as_ref()).await,
-                None => Self::mount(client, &dir, &options, &notify, cached.as_ref(), true)
-                    .await
-                    .map(|s| service = Some(s)),
+                Some(first) => first.recover_also(client, &dir, options).await,
+                None => Self::mount(client, &dir, &options, &notify, true).await.map(|s| service = Some(s)),
             };
             recovered.unwrap_or_else(|error| fail(&dir, error));
         }
@@ -301,7 +293,6 @@ impl Service {
         client: &Client,
         dir: &Path,
         options: MountOptions,
-        cached: Option<&PageCacheDirs>,
     ) -> Result<(), StartError> {
         // Look first: after the detach, a failure would leave the bare directory open to writers.
         let is_past =
@@ -310,7 +301,7 @@ impl Service {
             return Err(StartError::NotDirectory(options.subdir));
         }
         let Behind::Own(server) = &self.behind else {
-            let others = Others::find(client, &[], cached).await;
+            let others = Others::find(client, &[]).await;
             detach(dir).await?;
             let (joined, warnings) = others.join(dir, &options).await;
             return joined.map(drop).ok_or_else(|| MountError::Protocol(warnings.join("; ")).into());

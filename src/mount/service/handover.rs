@@ -26,7 +26,7 @@ use super::{Behind, MountOptions, Server, Service, StartError, fs_options, fuse_
 use crate::client::Client;
 use crate::client::handover::{Frozen, HandedClient};
 use crate::fs::handover::HandedFs;
-use crate::fs::{Atime, EchoPosition, Feed, HandedNames, MountFs, OwedEchoes, PageCacheDirs, Paused};
+use crate::fs::{Atime, EchoPosition, Feed, HandedNames, MountFs, OwedEchoes, Paused};
 use crate::fuse::{HandedTransport, HeldCall, Inherited, MountError, Notifier, ReplyChannel};
 use crate::ipc::IpcStream;
 use crate::runtime::{self, Backoff};
@@ -55,8 +55,6 @@ struct Outline {
     key: Option<String>,
     dir: OsString,
     subdir: OsString,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    page_cache_dirs: Option<PageCacheDirs>,
     root: InodeId,
     write_back: bool,
     sets_atime: bool,
@@ -166,7 +164,6 @@ impl Server {
             key: shared_superblock::key_serial(client),
             dir: self.mount.dir().into(),
             subdir: self.options.subdir.clone().into(),
-            page_cache_dirs: self.fs.page_cache_dirs().cloned(),
             root: self.fs.root(),
             write_back: client.writes_back(),
             sets_atime: self.options.atime != Atime::Off,
@@ -248,8 +245,6 @@ impl Server {
             Inherited::prepare(outline.transport, devices, Path::new(&outline.dir), fuse_options(&options))?;
         let notifier = Notifier::default();
         let fs = MountFs::new(client.clone(), fs_options(&options, outline.root), notifier.clone());
-        fs.keep_pages(options.keeps_pages());
-        fs.keep_pages_in(outline.page_cache_dirs);
         fs.set_fence(options.fence());
         link.send(&()).await?;
 

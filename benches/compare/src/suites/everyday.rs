@@ -37,7 +37,6 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
         }
         let link = (part == "far").then(|| Link::new(Duration::from_millis(1)));
         let mut sides = mount(link.as_ref());
-        sides.extend(link.is_none().then(|| Side::ours(&ours, "pagecache", "writeback,pagecache", None)));
         let mut table = Table::new(match &link {
             Some(link) => link.describe(),
             None => format!("The mounts of POHMELFS use the FUSE transport `{}`.", sides[0].transport(&ours)),

@@ -30,14 +30,11 @@ pub fn mount(plan: &Plan) -> Vec<Table> {
     sides.extend(
         clusters.iter().flat_map(|ours| MODES.map(|(name, mode)| Side::ours(ours, name, mode, None))),
     );
-    // Only the first build is sure to know the option.
-    sides.push(Side::ours(&clusters[0], "pagecache", "writeback,pagecache", None));
     let transport = sides[first].transport(&clusters[0]);
     sides.retain(|side| !plan.without.iter().any(|words| side.column.starts_with(words)));
     let mut table = Table::new(format!("{method}\nOur mounts use the transport `{transport}`."))
         .ratio("write-back", "passthrough")
-        .ratio("write-back", "MooseFS")
-        .ratio("pagecache", "MooseFS");
+        .ratio("write-back", "MooseFS");
     for _ in 0..plan.runs(3) {
         for part in PARTS.into_iter().filter(|part| plan.has(part)) {
             Run::part(part, plan, time, &mut sides, &mut table);

@@ -4,15 +4,13 @@
 //! Holds: an open keeps the pages only if the file has not changed since the kernel last dropped them. A read
 //! asks for the attributes when their life is over, and the kernel drops the pages if it sees another size or
 //! time. (Decision 0046.)
-//! Not here: which files `-o pagecache=DIR` covers (`page_cache_dirs`).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-use super::page_cache_dirs::PageCacheDirs;
 use super::{Arrival, KernelCache};
 use crate::client::Client;
 use crate::fs::convert::flag;
@@ -49,7 +47,6 @@ fn is_at_rest(changed: Timestamp) -> bool {
 pub(in crate::fs) struct PageCache {
     /// True with `-o pagecache` for the whole filesystem.
     is_everywhere: AtomicBool,
-    dirs: OnceLock<PageCacheDirs>,
     last_drops: Mutex<BTreeMap<InodeId, LastDrop>>,
     maps_users: bool,
     client: Client,
@@ -63,7 +60,6 @@ impl PageCache {
     pub(in crate::fs) fn new(common: &Common, fence: &Arc<Fence>) -> Self {
         Self {
             is_everywhere: AtomicBool::default(),
-            dirs: OnceLock::new(),
             last_drops: Mutex::default(),
             maps_users: common.maps_users,
             client: common.client.clone(),
@@ -85,31 +81,9 @@ impl PageCache {
         }
     }
 
-    pub(in crate::fs) fn set_on(&self, is_on: bool) {
-        self.is_everywhere.store(is_on, Ordering::Relaxed);
-    }
-
-    /// Turns the option on for some directories. Only the first call counts.
-    pub(in crate::fs) fn set_dirs(&self, dirs: PageCacheDirs) {
-        self.dirs.get_or_init(|| dirs);
-    }
-
-    pub(in crate::fs) fn dirs(&self) -> Option<&PageCacheDirs> {
-        self.dirs.get()
-    }
-
-    /// True if the option covers a file, going by the kernel's names. That is enough for answers that a
-    /// recall ends.
-    fn seems_covered(&self, inode: InodeId) -> bool {
-        self.is_everywhere.load(Ordering::Relaxed)
-            || self.dirs().is_some_and(|dirs| dirs.way_to(&*self.kernel, inode).is_some())
-    }
-
     /// True if the option covers the file, no opener has written to it, and its reads need no fence.
     pub(in crate::fs) fn is_only_read(&self, inode: InodeId) -> bool {
-        self.seems_covered(inode)
-            && self.inodes.written(inode).is_none()
-            && !self.fence.may_be_fenced(&self.client, inode)
+        self.is_on() && self.inodes.written(inode).is_none() && !self.fence.may_be_fenced(&self.client, inode)
     }
 
     /// Gives the long TTL to the only name of a leased file at rest.
@@ -121,7 +95,6 @@ impl PageCache {
             && is_at_rest(entry.attr.ctime)
             && self.inodes.get(inode).is_none()
             && self.client.has_lease(Some(inode))
-            && self.seems_covered(inode)
         {
             self.kernel.prolong(arrival, entry);
         }
@@ -157,15 +130,11 @@ impl PageCache {
 
     /// False if an open never reads through the kernel's pages, whatever the state of the file. `client` has
     /// the rights of the opener.
-    pub(in crate::fs) async fn may_choose_pages(&self, client: &Client, inode: InodeId, flags: u32) -> bool {
+    pub(in crate::fs) async fn may_choose_pages(&self, _: &Client, _: InodeId, flags: u32) -> bool {
         if flags & (flag::ACCESS_MODE | flag::TRUNCATE | flag::DIRECT) != 0 {
             return false;
         }
-        if flags & flag::TO_RUN != 0 || self.is_everywhere.load(Ordering::Relaxed) {
-            return true;
-        }
-        let Some(dirs) = self.dirs() else { return false };
-        Box::pin(dirs.contain(&*self.kernel, client, inode)).await
+        flags & flag::TO_RUN != 0 || self.is_on()
     }
 
     /// Decides whether an open reads through the kernel's pages. The kernel opens a program only to map it,
@@ -199,6 +168,6 @@ impl PageCache {
     }
 
     pub(super) fn is_on(&self) -> bool {
-        self.is_everywhere.load(Ordering::Relaxed) || self.dirs().is_some()
+        self.is_everywhere.load(Ordering::Relaxed)
     }
 }
