@@ -8,6 +8,7 @@ use std::time::Duration;
 
 pub(crate) use pohmelfs_meta::testing::{Fault, World};
 
+use crate::types::Level;
 use crate::{Client, ClientOptions, Spread};
 
 /// See [`pohmelfs_meta::testing::Fake`], also for the methods.
@@ -24,6 +25,10 @@ impl Deref for Fake {
 impl Fake {
     pub(crate) async fn start(meta_count: u64, data_count: u64) -> Self {
         Self(pohmelfs_meta::testing::Fake::start(meta_count, data_count).await)
+    }
+
+    pub(crate) async fn at_level(level: Level, meta_count: u64, data_count: u64) -> Self {
+        Self(pohmelfs_meta::testing::Fake::at_level(level, meta_count, data_count).await)
     }
 
     pub(crate) async fn connect(&self, options: ClientOptions) -> Client {

@@ -13,8 +13,10 @@ use crate::types::{FileKind, FsError, Name, NodeId, RenameMode};
 use crate::wire::Applied;
 use rand::{RngExt, SeedableRng};
 
+mod access_times;
 mod by_inode;
 mod coherence;
+mod firm_leases;
 pub(crate) mod get;
 mod majority_reads;
 mod sessions;

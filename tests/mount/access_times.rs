@@ -1,5 +1,5 @@
 //! A read sets the access time by the rules of `relatime`. The mount that did the read shows the new time at
-//! once, and all other mounts show it soon.
+//! once, and the cluster has it soon. Other mounts keep what they have cached.
 
 use std::fs::{self, File, FileTimes, OpenOptions};
 use std::io::Read;
@@ -21,9 +21,16 @@ fn was_read(path: impl AsRef<Path>) -> bool {
     (about.atime(), about.atime_nsec()) > (about.ctime(), about.ctime_nsec())
 }
 
-async fn until_read(path: &Path) {
-    until("the access time", async || was_read(path).then_some(()).ok_or(format!("{}", path.display())))
-        .await;
+/// Waits until a client without a cache sees the read.
+async fn until_reported(share: &Share, name: &str) {
+    let path = format!("{}/{name}", share.path());
+    until("the access time", async || {
+        let told = share.command(&["fs", "stat", "--json", &path]);
+        let about: serde_json::Value =
+            serde_json::from_slice(&told.stdout).map_err(|_| format!("{told:?}"))?;
+        (about["atime"].as_str() > about["ctime"].as_str()).then_some(()).ok_or(about.to_string())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -54,7 +61,7 @@ async fn the_first_read_after_a_change_sets_the_access_time() {
         assert!(was_read(a.path(name)), "{name}");
     }
     for name in ["file", "copied", "link", "dir"] {
-        until_read(&b.path(name)).await;
+        until_reported(&share, name).await;
         assert_eq!(accessed(a.path(name)), accessed(b.path(name)), "{name}");
     }
     assert_eq!(accessed(b.path("restored")), before);
@@ -67,7 +74,7 @@ async fn the_first_read_after_a_change_sets_the_access_time() {
     fs::write(b.path("file"), "new").unwrap();
     assert!(!was_read(a.path("file")));
     fs::read(a.path("file")).unwrap();
-    until_read(&b.path("file")).await;
+    until_reported(&share, "file").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -145,7 +145,9 @@ fn golden_meta_messages() {
     ];
     for request in &requests {
         let expected = match request {
-            MetaRequest::Query { .. } | MetaRequest::Records(_) => Some("query"),
+            MetaRequest::Query { .. } | MetaRequest::Records(_) | MetaRequest::LeaseFirmly(_) => {
+                Some("query")
+            }
             MetaRequest::Update(_) | MetaRequest::Change(_) => Some("update"),
             _ => None,
         };
@@ -183,6 +185,12 @@ fn golden_meta_messages() {
             super::consumers::requests(),
             vec![MetaRequest::LeaseSnapshots(holder)],
             super::mirrors::requests(),
+            vec![MetaRequest::LeaseFirmly(RecordsRequest {
+                holder,
+                cred: cred(),
+                query: Query::GetAttr { inode: InodeId(7) },
+                epoch: Epoch(4),
+            })],
         ]
         .concat(),
     );

@@ -100,6 +100,10 @@ impl Level {
     pub const OLD_EXTENTS: Self = Self(8);
     /// From this level on, keys and access keys may have limits. A client that knows it keeps to them itself.
     pub const KEY_LIMITS: Self = Self(8);
+    /// From this level on, a client may ask for a lease on an inode that has just changed.
+    pub const FIRM_LEASES: Self = Self(9);
+    /// From this level on, a report of access times recalls no lease.
+    pub const QUIET_ACCESS_TIMES: Self = Self(9);
     /// The oldest level at which a cluster serves clients. Below it, a cluster only migrates.
     pub const SERVED: Self = Self(8);
     /// The newest level that this program knows.

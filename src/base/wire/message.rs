@@ -252,6 +252,8 @@ pub enum MetaRequest {
     /// Asks for a lease on the list of all snapshots. Answered by [`MetaReply::Watched`], whose terms have no
     /// span if the lease is refused.
     LeaseSnapshots(Holder),
+    /// As `Records`, but the leader gives the lease even right after a recall.
+    LeaseFirmly(RecordsRequest),
 }
 
 impl MetaRequest {
@@ -344,7 +346,8 @@ pub struct RecordsRequest {
 pub struct RecordsReply {
     /// How long the client may rely on the records.
     pub terms: Terms,
-    /// The records, as they are stored.
+    /// The records, as they are stored. If `refused` has an inode, the leader adds the record of the format
+    /// level, which tells the client whether it may send [`MetaRequest::LeaseFirmly`].
     pub records: Records,
     /// Inodes that other clients are changing. The client may use their records only for this one question.
     pub refused: Vec<InodeId>,

@@ -73,6 +73,7 @@ impl Need {
             MetaRequest::Change(change) => Some(Self::of_update(&change.update.update)),
             MetaRequest::Delegation(DelegationRequest::Records { .. }) => Some(Self::Write),
             MetaRequest::Records(_)
+            | MetaRequest::LeaseFirmly(_)
             | MetaRequest::Watch { .. }
             | MetaRequest::LeaseSnapshots(_)
             | MetaRequest::Delegation(DelegationRequest::WritesBack) => Some(Self::Read),
@@ -109,7 +110,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
         MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. }) => {
             Some(request.update.uses())
         }
-        MetaRequest::Records(asked) => Some(asked.query.all_uses()),
+        MetaRequest::Records(asked) | MetaRequest::LeaseFirmly(asked) => Some(asked.query.all_uses()),
         MetaRequest::Delegation(DelegationRequest::Records { inodes, .. }) => {
             Some(inodes.iter().map(|inode| (*inode, Use::Checked)).collect())
         }

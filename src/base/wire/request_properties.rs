@@ -116,6 +116,9 @@ impl MetaRequest {
             Self::Records(_) | Self::Watch { .. } | Self::LeaseSnapshots(_) => {
                 plain(WholeRead, Leader, Refuses, Nobody)
             }
+            Self::LeaseFirmly(_) => {
+                RequestRow { level: Level::FIRM_LEASES, ..plain(WholeRead, Leader, Refuses, Nobody) }
+            }
             Self::Claims(request) => of_claims(request),
             Self::Peek(Peek::Ask(_) | Peek::Yielded(_)) => plain(Read, Leader, Refuses, Nobody),
             Self::Peek(Peek::Tell(claim, _)) => plain(Read, Leader, Refuses, One(claim.session)),

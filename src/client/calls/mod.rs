@@ -3,6 +3,7 @@
 mod consumers;
 mod eviction;
 mod fences;
+mod firm_lease;
 mod limits;
 mod mirrors;
 pub(crate) mod quotas;

@@ -99,7 +99,7 @@ impl Tenants {
             return Err(RpcError::Refused { reason: "a directory is moving out of bounds".into() });
         }
         let holder = match request {
-            MetaRequest::Records(asked) => asked.holder,
+            MetaRequest::Records(asked) | MetaRequest::LeaseFirmly(asked) => asked.holder,
             MetaRequest::Change(change) => change.holder,
             MetaRequest::Watch { holder, .. } | MetaRequest::LeaseSnapshots(holder) => *holder,
             _ => return Ok(()),

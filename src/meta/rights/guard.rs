@@ -255,7 +255,7 @@ impl RightsGuard {
         ) {
             return Ok(Admitted::Changed);
         }
-        if let MetaRequest::Records(asked) = request {
+        if let MetaRequest::Records(asked) | MetaRequest::LeaseFirmly(asked) = request {
             return self.admit_records(key, &mut asked.query, tokens);
         }
         let mut pass = self.pass(key, tokens, deadline).await?;
@@ -501,7 +501,7 @@ fn map_users(users: KeyUsers, request: &mut MetaRequest) {
     let map = |cred: &mut Cred| *cred = users.map(cred);
     match request {
         MetaRequest::Space { cred, .. } | MetaRequest::Query { cred, .. } => map(cred),
-        MetaRequest::Records(asked) => map(&mut asked.cred),
+        MetaRequest::Records(asked) | MetaRequest::LeaseFirmly(asked) => map(&mut asked.cred),
         _ => {}
     }
     let Some(UpdateRequest { cred, update, .. }) = update_in(request) else { return };

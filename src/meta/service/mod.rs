@@ -398,7 +398,7 @@ impl Service {
         let is_long = matches!(request, MetaRequest::Members(_) | MetaRequest::Restore(_));
         // A client that gets no records reads from a majority, which needs no leader.
         let caller_waits = deadline;
-        let is_optional = matches!(request, MetaRequest::Records(_));
+        let is_optional = matches!(request, MetaRequest::Records(_) | MetaRequest::LeaseFirmly(_));
         let deadline =
             if is_long { deadline } else { deadline.min(runtime::now() + self.bounds.request_max) };
         let mut applied = Applied::No;
@@ -501,6 +501,9 @@ impl Service {
             MetaRequest::Records(asked) => Ok(MetaReply::Records(
                 self.coherence.leases.lease(&asked.holder, &asked.cred, &[asked.query], asked.epoch).await?,
             )),
+            MetaRequest::LeaseFirmly(asked) => {
+                Box::pin(self.coherence.leases.lease_firmly(asked)).await.map(MetaReply::Records)
+            }
             MetaRequest::Watch { holder, wait_ms, prolongs } => {
                 self.coherence.leases.watch(holder, Duration::from_millis(wait_ms.into()), prolongs).await
             }

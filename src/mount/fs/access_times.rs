@@ -10,11 +10,9 @@
 //! mount, the report of an earlier read does not overwrite that time.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::Common;
-use super::kernel::{KernelCache, PageCache};
 use crate::client::{Client, ClientError};
 use crate::runtime::{self, SHARD_COUNT, Sharded, StopSignal};
 use crate::types::{Accessed, Attr, FileKind, InodeId, Timestamp, Update};
@@ -131,19 +129,11 @@ pub(super) struct AccessTimes {
     pending: PendingReads,
     atime: Atime,
     client: Client,
-    kernel: Arc<KernelCache>,
-    page_cache: Arc<PageCache>,
 }
 
 impl AccessTimes {
-    pub(super) fn new(common: &Common, page_cache: &Arc<PageCache>) -> Self {
-        Self {
-            pending: PendingReads::default(),
-            atime: common.options.atime,
-            client: common.client.clone(),
-            kernel: common.kernel.clone(),
-            page_cache: page_cache.clone(),
-        }
+    pub(super) fn new(common: &Common) -> Self {
+        Self { pending: PendingReads::default(), atime: common.options.atime, client: common.client.clone() }
     }
 
     fn keeps_access_time(&self, kind: FileKind) -> bool {
@@ -201,10 +191,6 @@ impl AccessTimes {
         // Sort, because inodes with neighbouring numbers share pages of the servers' databases.
         inodes.sort_unstable();
         for inodes in inodes.chunks(Update::ACCESSED_MAX) {
-            // Without leases, the report would recall this mount's own names with the long TTL.
-            if let Some(until) = self.kernel.long_ttl_until() {
-                self.page_cache.renew_leases(until).await;
-            }
             let _sending = pending.sending.lock().await;
             client.report_reads(pending.take(inodes)).await?;
         }

@@ -228,7 +228,7 @@ impl Shared {
         let fence_reports = FenceReports::new(&common, &fence, &tracer);
         let closer = Arc::new(Closer::new(&common, &page_cache, &locks));
         let syncer = Arc::new(Syncer::new(&common, &mappings));
-        let access_times = Arc::new(AccessTimes::new(&common, &page_cache));
+        let access_times = Arc::new(AccessTimes::new(&common));
         let entries =
             Arc::new(Entries::new(&common, &page_cache, &owner_cache, &search_rights, &access_times));
         let inotify = Arc::new(Inotify::new(&common));

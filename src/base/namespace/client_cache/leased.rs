@@ -30,8 +30,8 @@ use crate::namespace::store::keys::subject;
 use crate::namespace::store::records::{DirSlot, Inode, Record};
 use crate::namespace::{DelegatedRecords, Key, View, ViewError, dentry};
 use crate::types::{
-    Attr, Claim, Cookie, Cred, FsResult, InodeId, LogIndex, Name, Query, QueryReply, RecordRange, Records,
-    SessionId, Version,
+    Attr, Claim, Cookie, Cred, FsResult, InodeId, Level, LogIndex, Name, Query, QueryReply, RecordRange,
+    Records, SessionId, Version,
 };
 
 /// A record, or the knowledge that there is none.
@@ -56,6 +56,8 @@ pub struct Partial {
     /// Bytes of all keys and values.
     len: usize,
     learnt_len: u64,
+    /// `learnt_len` at the last [`Partial::outdate_attrs`].
+    outdated_len: u64,
     /// The key at which the last eviction has stopped.
     hand: Option<Key>,
     /// True if this part may also remember that an inode does not exist. That is correct only for a single
@@ -153,6 +155,12 @@ impl Partial {
     pub fn slot(&self, parent: InodeId, name: &Name) -> Option<(InodeId, Cookie)> {
         let rule = hash_rule(&self.reader()).ok()?;
         Some((parent, rule.home(name)))
+    }
+
+    /// The format level of the cluster, if a reply has brought it. It may have risen since.
+    #[must_use]
+    pub fn level(&self) -> Option<Level> {
+        crate::namespace::level(&self.reader()).ok().map(|(level, _)| level)
     }
 
     /// The inode that a name leads to: `None` if that is unknown, `Some(None)` if the name is known to be
@@ -356,6 +364,11 @@ impl Partial {
         }
     }
 
+    /// Makes the attributes of all inodes count as unknown, until they are learnt again. Other records stay.
+    pub const fn outdate_attrs(&mut self) {
+        self.outdated_len = self.learnt_len;
+    }
+
     fn remove(&mut self, range: &keys::Range) {
         let from = Key::from(&range.from[..]);
         let to = Key::from(&range.to[..]);
@@ -454,9 +467,12 @@ impl View for Reader<'_> {
                 _ => footprint.inodes.push(inode),
             }
         }
-        let spare = if key.starts_with(&[keys::INODE]) { self.spare } else { None };
+        let is_attrs = key.starts_with(&[keys::INODE]);
+        let spare = if is_attrs { self.spare } else { None };
         for part in std::iter::once(self.part).chain(spare) {
-            if let Some(known) = part.records.get(key) {
+            if let Some(known) = part.records.get(key)
+                && (!is_attrs || known.learnt > part.outdated_len)
+            {
                 return Ok(known.value.clone());
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! Before the leader proposes an update, it recalls the leases that other clients have on the touched records
 //! (`meta/coherence`). The client that sends the update stops using its own copies of these records until the
-//! reply has arrived (`client/coherence`).
+//! reply has arrived (`client/coherence`). Neither happens for a report of access times.
 //!
 //! Holds: if an update changes records of an inode, [`Touched`] lists the inode or one of its names. The
 //! exceptions are inodes that the update itself makes, and the delegated inodes and ended claims of a batch.

@@ -88,10 +88,21 @@ impl RecordCache {
         asked: &Asked,
         request: RecordsRequest,
     ) -> Result<RecordsReply, RpcError> {
+        let suits_follower = asked.suits_follower() && !matches!(request.query, Query::Permissions { .. });
+        self.send(connection, asked, MetaRequest::Records(request), suits_follower).await
+    }
+
+    /// Sends a request that is answered with records.
+    pub(super) async fn send(
+        &self,
+        connection: &Connection,
+        asked: &Asked,
+        request: MetaRequest,
+        suits_follower: bool,
+    ) -> Result<RecordsReply, RpcError> {
         let servers = &connection.servers;
         let unfit = |reason| RpcError::Internal { reason };
-        let suits_follower = asked.suits_follower() && !matches!(request.query, Query::Permissions { .. });
-        let meta = codec::encode(&MetaRequest::Records(request)).map_err(|e| unfit(e.to_string()))?;
+        let meta = codec::encode(&request).map_err(|e| unfit(e.to_string()))?;
         let suspected = || connection.probe_wanted.notify_one();
         let patience = self.sources.patience(servers);
         let reply = self.sources.ask(servers, meta, suits_follower, &suspected).await;

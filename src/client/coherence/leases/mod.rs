@@ -19,7 +19,9 @@
 //! Not here: the leader's side, which decides how long a lease lasts (`meta/coherence/leases`). (Decision
 //! 0026.)
 
+mod access_times;
 mod ask;
+mod firm;
 pub(crate) mod kernel;
 pub(crate) mod kernel_ttl;
 mod last_uses;
@@ -113,6 +115,8 @@ struct State {
     pause: Option<Instant>,
     /// Until then, no records are fetched ahead, because the servers have refused that.
     prefetch_pause: Option<Instant>,
+    /// When the cached attributes become outdated (`access_times`).
+    attrs_until: Option<Instant>,
     /// The number of the last event. This logical clock tells which of two events came first.
     clock: u64,
     /// By inode: the last event in which the leader recalled its records, or this client changed them.
@@ -231,6 +235,7 @@ impl State {
             self.late.clear();
         }
         let now = runtime::now();
+        self.age_attrs(now);
         self.late.retain(|(_, over)| *over > now);
         for recall in &terms.recalls {
             if recall.number > self.holder.told && recall.inode == Recall::SNAPSHOTS {
@@ -458,13 +463,15 @@ impl RecordCache {
         let is_leased = state.until.is_some_and(|until| runtime::now() < until);
         // After a pause, a plain request would have the leader recall the extents, which are still right.
         let has_extents = |file: InodeId| state.part.knows_extents(file, &(0..u64::MAX));
-        if !is_leased && !update.subject().is_some_and(has_extents) {
+        if !is_leased && !update.subject().is_some_and(has_extents) && !state.caches_accessed(update) {
             return None;
         }
         let touching = Touching::by(update, &state.part, &state.shared.names)?;
         match &touching.written {
             Some(written) => state.publishes.begin(written),
-            None if is_leased || touching.only_attrs => state.own.begin(&touching),
+            None if is_leased || touching.only_attrs || touching.only_access_times => {
+                state.own.begin(&touching)
+            }
             None => return None,
         }
         if let Update::Unlink(unlink) | Update::UnlinkBy(unlink, _) = update
@@ -589,10 +596,8 @@ impl Updating {
         if let (Some(written), Some((brought, _))) = (&self.touching.written, &cacheable) {
             state.published(written, &self.asked, brought);
         } else {
-            for inode in &self.touching.inodes {
-                forget(&mut state.part, *inode);
-                state.note(*inode, false);
-            }
+            self.touching.doubted().iter().for_each(|inode| forget(&mut state.part, *inode));
+            self.touching.inodes.iter().for_each(|inode| state.note(*inode, false));
         }
         for (dir, _) in &self.touching.slots {
             let is_brought = cacheable

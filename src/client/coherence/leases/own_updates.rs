@@ -20,6 +20,8 @@ pub(super) struct Touching {
     pub(super) then: Vec<Query>,
     /// True if only the attributes of `inodes` change, so that their extents stay valid.
     pub(super) only_attrs: bool,
+    /// True if only the access times of `inodes` change. No lease covers those, so all records stay in use.
+    pub(super) only_access_times: bool,
     /// Set for a buffered publish, which follows the rules of `own_publishes`.
     pub(super) written: Option<Arc<PublishedWrite>>,
 }
@@ -44,7 +46,7 @@ impl Touching {
         match update.describe().payload {
             Payload::Unlinks(_) | Payload::Deletion(_) | Payload::Resend(_) => return None,
             // The reply to this update contains the new attributes anyway, so `then` needs no query.
-            Payload::Reads(_) => return Some(Self { only_attrs: true, ..touching }),
+            Payload::Reads(_) => return Some(Self { only_access_times: true, ..touching }),
             // When a holder takes inodes, it fetches their records with a separate request.
             Payload::Delegation(_) if touched.names.is_empty() => return Some(touching),
             Payload::Delegation(_)
@@ -67,6 +69,11 @@ impl Touching {
         Some(touching)
     }
 
+    /// Inodes whose cached records may be untrue while the update is in flight.
+    pub(super) fn doubted(&self) -> &[InodeId] {
+        if self.only_access_times { &[] } else { &self.inodes }
+    }
+
     /// Inodes whose cached records this client invalidates itself, so the leader need not send it a recall.
     pub(super) fn own(&self) -> Vec<InodeId> {
         self.inodes.iter().copied().chain(self.slots.iter().map(|(dir, _)| *dir)).collect()
@@ -82,7 +89,7 @@ pub(super) struct OwnUpdates {
 
 impl OwnUpdates {
     pub(super) fn begin(&mut self, touching: &Touching) {
-        for inode in &touching.inodes {
+        for inode in touching.doubted() {
             *self.inodes.entry(*inode).or_default() += 1;
         }
         for (dir, slot) in &touching.slots {
@@ -91,7 +98,7 @@ impl OwnUpdates {
     }
 
     pub(super) fn end(&mut self, touching: &Touching) {
-        for inode in &touching.inodes {
+        for inode in touching.doubted() {
             if let Some(count) = self.inodes.get_mut(inode) {
                 *count -= 1;
                 if *count == 0 {

@@ -5,13 +5,13 @@
 
 use std::sync::atomic::Ordering;
 
-use super::RecordCache;
 use super::ask::{REFUSED_PAUSE, is_refusal};
+use super::{Asked, RecordCache};
 use crate::connection::Connection;
 use crate::namespace::Partial;
 use crate::runtime;
 use crate::types::{Cred, Query};
-use crate::wire::message::RecordsRequest;
+use crate::wire::message::{RecordsReply, RecordsRequest};
 
 impl RecordCache {
     /// Reads the records, which may be outdated.
@@ -39,12 +39,17 @@ impl RecordCache {
                 return false;
             }
         };
+        self.keep(&asked, brought);
+        true
+    }
+
+    /// Caches the records of a reply from which no query is answered.
+    pub(super) fn keep(&self, asked: &Asked, brought: RecordsReply) {
         let mut state = self.state.write();
-        if state.take_terms(&asked, &brought.terms) {
-            let cacheable = state.cacheable(&asked, &brought);
-            state.learn(&asked, brought, &cacheable);
+        if state.take_terms(asked, &brought.terms) {
+            let cacheable = state.cacheable(asked, &brought);
+            state.learn(asked, brought, &cacheable);
         }
         self.wanted.notify_one();
-        true
     }
 }

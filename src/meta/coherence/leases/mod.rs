@@ -16,6 +16,7 @@
 //! client has confirmed the recall, or its leases have ended. A lease ends before another server can lead
 //! ([`Consensus::leads_until`]), so a new leader begins without leases; `raft/election` sets the longest
 //! time. A lease is noted before the records are read. All leases are in memory only. (Decision 0026.)
+//! No lease covers an access time that a read sets.
 //! Followers give leases too, on inodes that the leader has subleased to them (`subleases` and `collector`,
 //! `follower_table` and `sublessee`). An update first collects these leases. (Decision 0043.)
 //! Not here: which client has which lease (`table`), what a client does with records
@@ -45,9 +46,9 @@ use crate::raft::Consensus;
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
-use crate::types::{Cred, Epoch, InodeId, LogIndex, Query, Records, Update};
+use crate::types::{Cred, Epoch, InodeId, Level, LogIndex, Query, Records, Update};
 use crate::wire::RpcError;
-use crate::wire::message::{Holder, MetaReply, Recall, RecordsReply, Terms};
+use crate::wire::message::{Holder, MetaReply, Recall, RecordsReply, RecordsRequest, Terms};
 use crate::work_division::{LeaseEpoch, Range, Subleased, Sublessee};
 
 /// Time between two searches for clients that have fallen silent.
@@ -235,17 +236,37 @@ impl LeaseManager {
         queries: &[Query],
         epoch: Epoch,
     ) -> Result<RecordsReply, RpcError> {
+        let grant = |table: &mut LeaseTable, inodes: &BTreeSet<InodeId>| match queries {
+            [Query::Permissions { .. }] => table.grant_permissions(holder.client, inodes.iter().copied()),
+            _ => table.grant(holder.client, inodes.iter().copied(), runtime::now()),
+        };
+        self.lease_by(grant, holder, cred, queries, epoch).await
+    }
+
+    /// As [`LeaseManager::lease`], but gives the leases even right after a recall.
+    pub(crate) async fn lease_firmly(&self, asked: RecordsRequest) -> Result<RecordsReply, RpcError> {
+        let RecordsRequest { holder, cred, query, epoch } = asked;
+        let grant = |table: &mut LeaseTable, inodes: &BTreeSet<InodeId>| {
+            table.grant_firmly(holder.client, inodes.iter().copied())
+        };
+        self.lease_by(grant, &holder, &cred, &[query], epoch).await
+    }
+
+    /// `grant` notes the leases, and returns the inodes that get none.
+    async fn lease_by(
+        &self,
+        grant: impl FnOnce(&mut LeaseTable, &BTreeSet<InodeId>) -> Vec<InodeId>,
+        holder: &Holder,
+        cred: &Cred,
+        queries: &[Query],
+        epoch: Epoch,
+    ) -> Result<RecordsReply, RpcError> {
         let began = runtime::now();
         self.catch_up(began).await?;
         let (mut at, mut now, mut records) = self.read_async(cred, queries).await?;
         let life = self.heard(holder, self.term(), began);
         let inodes: BTreeSet<InodeId> = namespace::subjects(&records).collect();
-        let mut refused = match queries {
-            [Query::Permissions { .. }] => {
-                self.table.lock().grant_permissions(holder.client, inodes.iter().copied())
-            }
-            _ => self.table.lock().grant(holder.client, inodes.iter().copied(), runtime::now()),
-        };
+        let mut refused = grant(&mut self.table.lock(), &inodes);
         // The leases must be noted before the records are read, or an update could miss them. Here they were
         // noted afterwards. That is just as safe if no log entry was applied in between.
         if self.reader.read_at(|now, _, _| Ok(now))? != at {
@@ -254,6 +275,9 @@ impl LeaseManager {
         }
         if now == epoch {
             namespace::leave_out_groups(&mut records);
+        }
+        if !refused.is_empty() {
+            records.single.extend(self.reader.read(|view, _| level_record(view))?.single);
         }
         let terms = self.terms(holder.client, life, began);
         Ok(RecordsReply { terms, records, refused, as_of: at, epoch: now })
@@ -300,6 +324,10 @@ impl LeaseManager {
         update: &Update,
         own: Own<'_>,
     ) -> Result<Option<UpdateTurn>, RpcError> {
+        // An access time is not worth the caches of all other readers.
+        if matches!(update, Update::Accessed(_)) && self.reader.level()? >= Level::QUIET_ACCESS_TIMES {
+            return Ok(None);
+        }
         let mut touched = Touched::by(update);
         if matches!(update, Update::Snapshot(_)) {
             touched.inodes.push(Recall::SNAPSHOTS);
@@ -379,6 +407,13 @@ fn records_for(view: &dyn View, cred: &Cred, queries: &[Query]) -> Result<Record
     let mut records = recorder.finish();
     namespace::leave_out_delegated(&mut records, &finder.finish());
     Ok(records)
+}
+
+/// The record from which a client learns whether it may ask for a firm lease.
+fn level_record(view: &dyn View) -> Result<Records, ViewError> {
+    let recorder = Recorder::new(view);
+    namespace::level(&recorder)?;
+    Ok(recorder.finish())
 }
 
 /// Forgets clients that have fallen silent, and collects old subleases.

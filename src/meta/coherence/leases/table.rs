@@ -31,7 +31,7 @@ use crate::work_division::{LeaseEpoch, Leases, Mask, Range, Sublessee};
 const RECALLS_MAX: usize = 4096;
 /// No more leases of a client are evicted while it has this many recalls to confirm.
 const EVICTIONS_MAX: usize = RECALLS_MAX / 2;
-/// For this long after a recall, no client gets a lease on the inode, except [`LeaseTable::name_changers`].
+/// For this long after a recall, only [`LeaseTable::name_changers`] get an ordinary lease on the inode.
 /// Otherwise readers would take new leases at once, and every update of a writer would wait for a recall.
 const COOLING: Duration = Duration::from_millis(250);
 /// A client that was silent for longer than this is forgotten.

@@ -4,6 +4,7 @@
 //! It gets none for a moment after a recall, so that a busy writer does not wait for a recall each time. And
 //! it gets none while it leaves too many evictions from a full table unconfirmed.
 //!
+//! A *firm* lease is given right after a recall too: its client needs it for the pages in its kernel.
 //! A lease on the permissions of a directory is given even while names in that directory change.
 
 use super::{EVICTIONS_MAX, LeaseTable};
@@ -19,13 +20,31 @@ impl LeaseTable {
         inodes: impl IntoIterator<Item = InodeId>,
         now: Instant,
     ) -> Vec<InodeId> {
+        self.grant_unless(client, inodes, |table, inode| table.is_cooling(inode, client, now))
+    }
+
+    /// As [`LeaseTable::grant`], but even right after a recall.
+    pub(in crate::coherence::leases) fn grant_firmly(
+        &mut self,
+        client: u64,
+        inodes: impl IntoIterator<Item = InodeId>,
+    ) -> Vec<InodeId> {
+        self.grant_unless(client, inodes, |_, _| false)
+    }
+
+    fn grant_unless(
+        &mut self,
+        client: u64,
+        inodes: impl IntoIterator<Item = InodeId>,
+        is_cooling: impl Fn(&Self, InodeId) -> bool,
+    ) -> Vec<InodeId> {
         let mut refused = Vec::new();
         // A client that confirms no evictions must not make the table grow without a bound.
         let may_grow = self.holders.get(&client).is_some_and(|holder| {
             holder.recalls.len() < EVICTIONS_MAX || self.has_room() || !self.grants.exceeds_share(client)
         });
         for inode in inodes {
-            let is_cooling = self.is_cooling(inode, client, now);
+            let is_cooling = is_cooling(self, inode);
             let is_changing = self.marked.get(&inode).is_some_and(|marked| !marked.is_only_by(client));
             // A client keeps a lease that it has. If another client had updated the inode, the lease would
             // have been recalled.

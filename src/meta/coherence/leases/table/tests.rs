@@ -301,3 +301,17 @@ fn a_lease_on_permissions_outlives_changes_of_names_and_no_other_change() {
     table.unmark(&mut of_mode);
     assert_eq!(table.grant_permissions(A, [FILE]), []);
 }
+
+#[test]
+fn a_firm_lease_is_given_right_after_an_update_but_not_during_it() {
+    let now = crate::runtime::now();
+    let mut table = shared(now);
+    let mut marks = table.mark(&chmod(FILE), None).unwrap();
+    table.recall(&marks, None, now);
+    assert_eq!(table.grant_firmly(A, [FILE]), [FILE]);
+    table.unmark(&mut marks);
+    assert_eq!(table.grant_firmly(A, [FILE]), []);
+    assert_eq!(table.grant(B, [FILE], now), [FILE], "the others still wait");
+    let marks = table.mark(&chmod(FILE), None).unwrap();
+    assert!(table.recall(&marks, None, now).iter().any(|wait| (wait.client, wait.number) == (A, 2)));
+}
