@@ -27,6 +27,7 @@ PARTS = [*(fault.name.lower() for fault in Fault), *PROGRAMS, HOME, *CALLS]
 CHANGER_COUNT = 3
 """On each mount, beside one reader. Most of them wait for a recall at any time."""
 PROGRESS_PERIOD = 30
+SLOWNESS = 5
 
 
 def parts(text: str) -> set[str]:
@@ -49,11 +50,21 @@ def parse() -> argparse.Namespace:
     add("changes", type=int, help="the number of writes, appends, truncations, stores and renames")
     add("--seconds", type=float, default=float("inf"), help="end after this time, even with fewer changes")
     add("--calm", type=float, default=5, help="mean seconds between two faults, and of two eras [5]")
-    add("--patience", type=float, default=90, help="a call hangs after this many seconds [90]")
+    add("--patience", type=float, default=60, help="a call hangs after this many seconds [60]")
     add("--without", type=parts, default=set(), metavar="PART,...", help=f"of {', '.join(PARTS)}")
     add("--options", default="", help="more options for all mounts")
+    add(
+        "--slow",
+        action="store_true",
+        help="for an emulated machine: five times the timers, calm and patience",
+    )
+    add("--log", default="error", help="the log level of servers and mounts, whose logs end the run [error]")
     add("--local", action="store_true", help="test the judge: use a temporary directory instead of mounts")
-    return parser.parse_args()
+    args = parser.parse_args()
+    if args.slow:
+        args.calm *= SLOWNESS
+        args.patience *= SLOWNESS
+    return args
 
 
 class Run:
@@ -84,8 +95,12 @@ class Run:
         args = self.args
         options = options_of(args.seed, args.options)
         print(f"seed {args.seed}", *(f"mount {n}: {own}" for n, own in enumerate(options)), sep="; ")
-        cluster = cleanup.enter_context(closing(LoopbackCluster(args.program.resolve(), self.state, 3)))
-        site = Site(cluster, options)
+        meta_count = 1 if Fault.FAILOVER.name.lower() in args.without else 3
+        cluster = LoopbackCluster(args.program.resolve(), self.state, meta_count)
+        cleanup.enter_context(closing(cluster))
+        cluster.variables["POHMELFS_LOG"] = args.log
+        site = Site(cluster, options, SLOWNESS if args.slow else 1)
+        print("mounted")
         self.roots = [mount.path for mount in site.mounts]
         kinds = [fault for fault in Fault if fault.name.lower() not in args.without]
         self.faults = Faults(site, self.board, args.seed, kinds, args.calm)

@@ -13,11 +13,19 @@ from pathlib import Path
 from pykit import processes
 from pykit.cluster import Mount
 from pykit.loopback import LoopbackCluster
+from pykit.waiting import until
 
 from .board import MOUNT_COUNT, Board, Fault
 
 STOP_MAX = 3.0
 """Seconds: ten leases, and far less than the session."""
+TIMERS_MS = {
+    "heartbeat_ms": 50,
+    "election_ms_min": 200,
+    "election_ms_max": 400,
+    "suspect_ms": 1500,
+    "down_ms": 10_000,
+}
 OPTIONS = f"{Mount.OWN_CLIENT},session_ttl=60,timeout=300"
 
 
@@ -35,12 +43,18 @@ def options_of(seed: int, more: str) -> list[str]:
 
 
 class Site:
-    def __init__(self, cluster: LoopbackCluster, options: list[str]) -> None:
+    def __init__(self, cluster: LoopbackCluster, options: list[str], slowness: int) -> None:
         self.cluster = cluster
-        for number in range(1, len(cluster.addresses) + 1):
-            cluster.start_meta(number, "replicas = 1", "durable_min = 1", 'timers.session_ttl_ms = "1min"')
+        self.slowness = slowness
+        # The first start of a data server has short timeouts, which it misses beside an election in qemu.
         cluster.start_data(1)
+        until("the data directory", lambda: cluster.datas[1].pid() and any(cluster.state.glob("data-1/*")))
+        timers = [f'timers.{name} = "{ms * slowness}ms"' for name, ms in TIMERS_MS.items()]
+        settings = ["replicas = 1", "durable_min = 1", 'timers.session_ttl_ms = "1min"', *timers]
+        for number in range(1, len(cluster.addresses) + 1):
+            cluster.start_meta(number, *settings)
         cluster.wait_for_data_servers()
+        print("the servers run")
         self.mounts = [cluster.start_mount(f"{OPTIONS},{own}") for own in options]
         self.daemons = [self._daemon(mount) for mount in self.mounts]
         cluster.cleanup.callback(self._abort)
@@ -64,7 +78,7 @@ class Site:
     def fail_over(self, dice: random.Random) -> None:
         leader = self.cluster.metas[self.cluster.leader()]
         if dice.random() < 0.5 and (pid := leader.pid()):
-            _pause(pid, dice.uniform(1, STOP_MAX))
+            _pause(pid, dice.uniform(1, 2) * self.slowness)
         else:
             leader.stop(signal.SIGKILL)
             leader.start()
@@ -115,7 +129,7 @@ class Faults(threading.Thread):
             self._site.replace(mount)
         self._site.await_mounts()
         # A mount that is back has yet to drop its stale pages.
-        time.sleep(0.3)
+        time.sleep(0.3 * self._site.slowness)
         self._board.end_fault()
         self.counts[fault.name.lower()] += 1
 
