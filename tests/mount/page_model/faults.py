@@ -13,7 +13,7 @@ from pathlib import Path
 from pykit import processes
 from pykit.cluster import Mount
 from pykit.loopback import LoopbackCluster
-from pykit.waiting import until
+from pykit.waiting import eventually
 
 from .board import MOUNT_COUNT, Board, Fault
 
@@ -46,18 +46,22 @@ class Site:
     def __init__(self, cluster: LoopbackCluster, options: list[str], slowness: int) -> None:
         self.cluster = cluster
         self.slowness = slowness
-        # The first start of a data server has short timeouts, which it misses beside an election in qemu.
-        cluster.start_data(1)
-        until("the data directory", lambda: cluster.datas[1].pid() and any(cluster.state.glob("data-1/*")))
         timers = [f'timers.{name} = "{ms * slowness}ms"' for name, ms in TIMERS_MS.items()]
         settings = ["replicas = 1", "durable_min = 1", 'timers.session_ttl_ms = "1min"', *timers]
         for number in range(1, len(cluster.addresses) + 1):
             cluster.start_meta(number, *settings)
-        cluster.wait_for_data_servers()
+        eventually(self._start_data_server)
         print("the servers run")
         self.mounts = [cluster.start_mount(f"{OPTIONS},{own}") for own in options]
         self.daemons = [self._daemon(mount) for mount in self.mounts]
         cluster.cleanup.callback(self._abort)
+
+    def _start_data_server(self) -> None:
+        """It gives up if the watchdog of its disk starts late, as in an emulated machine on a busy host."""
+        if failed := self.cluster.datas.get(1):
+            failed.discard(signal.SIGKILL)
+        self.cluster.start_data(1)
+        self.cluster.wait_for_data_servers()
 
     def _daemon(self, mount: Mount) -> int:
         return int(json.loads(self.cluster.insist("stats --json", mount.path))["pid"])
