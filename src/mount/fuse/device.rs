@@ -19,7 +19,7 @@ use super::error::{DEVICE, Errno};
 use super::filesystem::Filesystem;
 use super::handover_gate::ReplyChannel;
 use super::notify::Notification;
-use super::serve::{Server, Sink};
+use super::serve::{Server, Shared, Sink};
 
 /// Room for everything in a request except the data of a write. The kernel refuses a buffer that is too short
 /// for the headers of a request. Besides the headers, two names and an access list fit into this room.
@@ -165,6 +165,14 @@ impl Sink for DeviceSink {
 
     fn send(self, unique: u64, answer: Result<Encoded, Errno>) {
         self.device.answer(unique, answer);
+    }
+
+    fn send_aside(self, unique: u64, answer: Result<Encoded, Errno>, shared: &Shared) {
+        let answering = shared.gate.answering();
+        shared.answer_threads.run(move || {
+            self.send(unique, answer);
+            drop(answering);
+        });
     }
 
     /// A waiting request needs nothing but memory, so any number may wait.

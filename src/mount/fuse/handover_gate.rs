@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering::SeqCst};
 
 use bytes::Bytes;
@@ -91,6 +92,15 @@ impl Drop for Running<'_> {
     }
 }
 
+/// An answer that another thread sends. Its request counts as running until this is dropped.
+pub struct Answering(Arc<HandoverGate>);
+
+impl Drop for Answering {
+    fn drop(&mut self) {
+        self.0.running.fetch_sub(1, SeqCst);
+    }
+}
+
 impl HandoverGate {
     pub fn set(&self, stage: Stage) {
         let _readers = self.readers.lock();
@@ -150,6 +160,12 @@ impl HandoverGate {
         let running = self.pass(Stage::Open, request).await;
         self.held.lock().remove(&request.header.unique);
         running
+    }
+
+    /// Call this while the request is still [`Running`].
+    pub fn answering(self: &Arc<Self>) -> Answering {
+        self.running.fetch_add(1, SeqCst);
+        Answering(self.clone())
     }
 
     pub fn is_idle(&self) -> bool {

@@ -5,6 +5,8 @@
 //! [`Slot`] that a completion has made from it.
 #![allow(unsafe_code, reason = "submissions carry addresses")]
 
+mod aside;
+
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
@@ -12,13 +14,15 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use io_uring::squeue::Entry128;
+use io_uring::squeue::{Entry128, Flags};
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, types};
 use rustix::event::{EventfdFlags, PollFlags};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use zerocopy::IntoBytes;
 
+use self::aside::Aside;
+pub use self::aside::Committer;
 use super::abi::{self, ring};
 use super::error::Errno;
 use super::ring_memory::{Layout, Region, Slot};
@@ -50,9 +54,11 @@ pub struct Ring {
     /// True from the start of the timer until its completion is taken.
     has_timer: bool,
     second_look: Option<BoxFuture<'static, ()>>,
+    aside: Aside,
 }
 
-/// A region, and for each of its entries: true while it belongs to the kernel.
+/// A region, and for each of its entries: true while it belongs to the kernel, which uses it only during the
+/// system calls of the ring's thread. A worker may use an entry at any time.
 struct Part {
     region: Arc<Region>,
     given: Vec<bool>,
@@ -73,6 +79,10 @@ pub enum Completion {
     Request(Slot),
     /// The kernel has dropped an entry.
     Failed(Errno),
+    /// No worker has sent the answer in `slot`. It must be committed again.
+    Unsent { slot: Slot, unique: u64, committer: Committer },
+    /// A look at a worker has ended ([`Ring::poll_workers`]).
+    Probed,
     /// The timer of [`Ring::submit_and_wait`] has run out.
     Tick,
 }
@@ -96,6 +106,7 @@ impl Ring {
             signal: None,
             has_timer: false,
             second_look: None,
+            aside: Aside::default(),
         })
     }
 
@@ -125,7 +136,8 @@ impl Ring {
         self.ring.submitter().register_eventfd(signal.as_raw_fd())?;
         // SAFETY: `AsyncFd` owns the descriptor, and removes it from the runtime before closing it.
         self.signal = Some(unsafe { AsyncFd::register_with_interest(signal, Interest::READABLE)? });
-        self.end_with_thread()
+        self.end_with_thread()?;
+        self.allow_workers()
     }
 
     /// Makes the kernel cancel the entries when this thread ends. Otherwise they keep the device open while
@@ -188,14 +200,26 @@ impl Ring {
 
     /// Sends the answer in `slot` to request `unique`, and gives the entry back to the kernel. An error means
     /// that the kernel accepts no submission at the moment; the caller then gets the slot back.
-    pub fn commit(&mut self, device: &OwnedFd, slot: Slot, unique: u64) -> Result<(), (Slot, io::Error)> {
+    pub fn commit(
+        &mut self,
+        device: &OwnedFd,
+        slot: Slot,
+        unique: u64,
+        committer: Committer,
+    ) -> Result<(), (Slot, io::Error)> {
         let command = abi::RingCommand { queue: self.queue, commit_id: unique, ..Default::default() };
         let part = self.part_of(slot.region()).expect("this ring has made the slot");
         let number = (part * PART_STEP + slot.index()) as u64;
-        if let Err(e) = self.push(&command_entry(device, ring::COMMIT_AND_FETCH, command, number, None)) {
+        let is_aside = committer == Committer::Worker;
+        let flags = if is_aside { Flags::ASYNC } else { Flags::empty() };
+        let entry = command_entry(device, ring::COMMIT_AND_FETCH, command, number, None).flags(flags);
+        if let Err(e) = self.push(&entry) {
             return Err((slot, e));
         }
-        self.parts[part].given[slot.give_back()] = true;
+        if is_aside {
+            self.aside.add(number, unique);
+        }
+        self.parts[part].given[slot.give_back()] = !is_aside;
         Ok(())
     }
 
@@ -262,7 +286,11 @@ impl Ring {
             self.has_timer = false;
             return Some(Completion::Tick);
         }
-        if result < 0 {
+        if self.aside.note_probe(number, result) {
+            return Some(Completion::Probed);
+        }
+        let unsent = self.aside.end(number, result);
+        if result < 0 && unsent.is_none() {
             return Some(Completion::Failed(Errno::from_raw_os_error(-result)));
         }
         let number = usize::try_from(number).unwrap_or(usize::MAX);
@@ -272,7 +300,11 @@ impl Ring {
         // SAFETY: the entry was given to the kernel under this number, either at its registration or with an
         // answer, which consumed its `Slot`. Each handover to the kernel produces exactly one completion, and
         // this is that completion.
-        Some(Completion::Request(unsafe { Slot::take(part.region.clone(), index) }))
+        let slot = unsafe { Slot::take(part.region.clone(), index) };
+        Some(match unsent {
+            Some((unique, committer)) => Completion::Unsent { slot, unique, committer },
+            None => Completion::Request(slot),
+        })
     }
 
     fn push(&mut self, entry: &Entry128) -> io::Result<()> {

@@ -178,7 +178,7 @@ impl Drop for Region {
     fn drop(&mut self) {
         // SAFETY: mapped by `map` with this length. No `Slot` exists any more, because each owns a reference
         // to the region. The kernel writes only during system calls of the ring's thread, which owns a
-        // reference too.
+        // reference too, or in that thread's workers, which get no request once the mount is gone.
         if let Err(e) = unsafe { rustix::mm::munmap(self.base.as_ptr().cast(), self.len) } {
             logs::error!(error = %e, "cannot unmap the memory of a ring");
         }

@@ -10,7 +10,7 @@
 //! continues there; otherwise it continues in the runtime of the mount.
 //!
 //! Holds: every request gets exactly one answer, even if its handler panics (EIO); a thread of the transport
-//! never waits for a handler.
+//! never waits for a handler, nor for the lock of a mapped page (`blocking_answers`).
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use zerocopy::FromBytes;
 
 use super::abi::{self, opcode};
 use super::answer::Answer;
+use super::blocking_answers::{AnswerThreads, MappedPages};
 use super::encode::{Encoded, encode};
 use super::error::Errno;
 use super::filesystem::Filesystem;
@@ -39,6 +40,9 @@ pub trait Sink: Send + 'static {
 
     /// Sends the answer.
     fn send(self, unique: u64, answer: Result<Encoded, Errno>);
+
+    /// Sends an answer that may put its thread to sleep, on a thread that serves no requests.
+    fn send_aside(self, unique: u64, answer: Result<Encoded, Errno>, shared: &Shared);
 
     /// Called before a request begins to wait for a lock. Returns false if too many requests are waiting
     /// already.
@@ -63,6 +67,8 @@ pub struct Shared {
     pub gate: Arc<HandoverGate>,
     /// Passes signals on to the handlers.
     pub interrupts: Arc<Interrupts>,
+    /// Send answers to `/dev/fuse` aside.
+    pub answer_threads: Arc<AnswerThreads>,
     /// Counts and latencies.
     pub stats: Arc<Stats>,
     /// Marks the mount as ended when its last owner drops it.
@@ -94,12 +100,14 @@ impl<F: Filesystem> Server<F> {
             unique: header.unique,
             opcode: header.opcode,
             expected: Expected::Done,
+            is_direct_read: false,
             began: runtime::now(),
             shared: self.shared.clone(),
         };
         let request = match parsed {
             Ok((request, expected)) => {
                 reply.expected = expected;
+                reply.is_direct_read = matches!(request.op, Op::Read { lock_owner: Some(_), .. });
                 request
             }
             Err(errno) => return reply.send(Err(errno)),
@@ -207,6 +215,7 @@ struct Reply<S: Sink> {
     unique: u64,
     opcode: u32,
     expected: Expected,
+    is_direct_read: bool,
     began: Instant,
     shared: Arc<Shared>,
 }
@@ -218,7 +227,11 @@ impl<S: Sink> Reply<S> {
             // Counted before sending, so that a caller with the answer also finds it in the statistics.
             self.shared.stats.ended(self.opcode, self.began.elapsed(), answer.is_err());
             self.shared.interrupts.answered(self.unique);
-            sink.send(self.unique, answer);
+            if self.is_direct_read && MappedPages::exist() {
+                sink.send_aside(self.unique, answer, &self.shared);
+            } else {
+                sink.send(self.unique, answer);
+            }
         }
     }
 }

@@ -233,7 +233,13 @@ fn run<F: Filesystem>(
     let until_end = Until { phase: Phase::Ended, phases: phases.clone(), then: None };
     let server = Arc::new(Server {
         filesystem: filesystem.clone(),
-        shared: Arc::new(Shared { gate, interrupts: interrupts.clone(), stats: stats.clone(), until_end }),
+        shared: Arc::new(Shared {
+            gate,
+            interrupts: interrupts.clone(),
+            answer_threads: Arc::default(),
+            stats: stats.clone(),
+            until_end,
+        }),
         limits: Limits {
             io_len_max: negotiated.io_len_max,
             setxattr_ext: negotiated.capabilities & abi::cap::SETXATTR_EXT != 0,

@@ -40,9 +40,9 @@ use super::filesystem::Filesystem;
 use super::handover_gate::{Received, ReplyChannel};
 use super::lifecycle::{END_TIMEOUT, spawn};
 use super::options::Options;
-use super::ring::{Completion, Ring};
+use super::ring::{Committer, Completion, Ring};
 use super::ring_memory::{Layout, Region, Slot};
-use super::serve::{Server, Sink};
+use super::serve::{Server, Shared, Sink};
 use crate::runtime::{self, Handle, Local};
 
 /// Even in a small queue, requests that wait for locks may occupy this many entries.
@@ -81,6 +81,7 @@ enum Order {
 struct Done {
     slot: Slot,
     unique: u64,
+    committer: Committer,
 }
 
 impl Queue {
@@ -102,18 +103,28 @@ struct RingSink {
     waits: bool,
 }
 
+impl RingSink {
+    fn send_by(mut self, committer: Committer, unique: u64, answer: Result<Encoded, Errno>) {
+        self.slot.answer(unique, answer);
+        if self.waits {
+            self.queue.waiting.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.queue.push(Done { slot: self.slot, unique, committer });
+    }
+}
+
 impl Sink for RingSink {
     fn origin(&self) -> ReplyChannel {
         let region = self.slot.region().layout().address;
         ReplyChannel::Ring { queue: self.queue.number, region, index: self.slot.index() }
     }
 
-    fn send(mut self, unique: u64, answer: Result<Encoded, Errno>) {
-        self.slot.answer(unique, answer);
-        if self.waits {
-            self.queue.waiting.fetch_sub(1, Ordering::Relaxed);
-        }
-        self.queue.push(Done { slot: self.slot, unique });
+    fn send(self, unique: u64, answer: Result<Encoded, Errno>) {
+        self.send_by(Committer::Owner, unique, answer);
+    }
+
+    fn send_aside(self, unique: u64, answer: Result<Encoded, Errno>, _: &Shared) {
+        self.send_by(Committer::Worker, unique, answer);
     }
 
     fn may_wait(&mut self) -> bool {
@@ -158,6 +169,11 @@ impl Sink for Lent {
 
     fn send(self, unique: u64, answer: Result<Encoded, Errno>) {
         *self.0.answer.lock() = Some((unique, answer));
+    }
+
+    /// Only writes are lent, and their answers lock no page.
+    fn send_aside(self, unique: u64, answer: Result<Encoded, Errno>, _: &Shared) {
+        self.send(unique, answer);
     }
 
     /// Only writes are lent, and they wait for no lock.
@@ -392,10 +408,7 @@ impl<F: Filesystem> QueueThread<F> {
                 Ok(true) => {}
                 Ok(false) if ends(self) => return Poll::Ready(Ok(())),
                 Ok(false) => {
-                    for tell in self.settling.drain(..) {
-                        // The replacement may have been given up.
-                        let _ = tell.send(self.ring.layouts());
-                    }
+                    self.tell_settled(cx);
                     self.ring.wake_without_signal(cx);
                     return Poll::Pending;
                 }
@@ -408,6 +421,17 @@ impl<F: Filesystem> QueueThread<F> {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Call this when there is nothing left to do. The workers may still have answers.
+    fn tell_settled(&mut self, cx: &mut Context<'_>) {
+        // The replacement may have been given up.
+        self.settling.retain(|tell| !tell.is_closed());
+        if !self.settling.is_empty() && self.ring.poll_workers(cx).is_ready() {
+            for tell in self.settling.drain(..) {
+                let _ = tell.send(self.ring.layouts());
+            }
+        }
     }
 
     fn note_tasks(&mut self) {
@@ -463,7 +487,7 @@ impl<F: Filesystem> QueueThread<F> {
                     // The answer is sent within this turn.
                     let unique = slot.commit_id();
                     slot.answer(unique, Err(Errno::IO));
-                    self.queue.done.lock().push(Done { slot, unique });
+                    self.queue.done.lock().push(Done { slot, unique, committer: Committer::Owner });
                     return;
                 };
                 if matches!(header.opcode, opcode::OPEN | opcode::CREATE | opcode::RELEASE) {
@@ -487,6 +511,11 @@ impl<F: Filesystem> QueueThread<F> {
                     self.server.serve(&header, body, sink);
                 }
             }
+            Completion::Unsent { slot, unique, committer } => {
+                self.in_use += 1;
+                self.queue.done.lock().push(Done { slot, unique, committer });
+            }
+            Completion::Probed => {}
             Completion::Tick => self.burst.tick(),
             // The mount is gone.
             Completion::Failed(Errno::NOTCONN | Errno::CONNABORTED | Errno::NODEV | Errno::CANCELED) => {}
@@ -500,11 +529,11 @@ impl<F: Filesystem> QueueThread<F> {
     fn commit(&mut self) -> std::io::Result<bool> {
         let mut done = std::mem::take(&mut *self.queue.done.lock()).into_iter();
         let any = done.len() > 0;
-        while let Some(Done { slot, unique }) = done.next() {
-            if let Err((slot, e)) = self.ring.commit(self.device.fd(), slot, unique) {
+        while let Some(Done { slot, unique, committer }) = done.next() {
+            if let Err((slot, e)) = self.ring.commit(self.device.fd(), slot, unique, committer) {
                 // Try again in the next turn: without an answer, the callers would wait forever.
                 let mut waiting = self.queue.done.lock();
-                waiting.push(Done { slot, unique });
+                waiting.push(Done { slot, unique, committer });
                 waiting.extend(done);
                 return Err(e);
             }

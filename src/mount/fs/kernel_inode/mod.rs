@@ -13,6 +13,7 @@ mod truncate_guard;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
@@ -29,7 +30,7 @@ use self::truncate_guard::TruncateGuard;
 use crate::client::File;
 use crate::client::fencing::LockSet;
 use crate::fs::convert::flag;
-use crate::fuse::{Caller, Errno, SetAttr};
+use crate::fuse::{Caller, Errno, MappedPages, SetAttr};
 use crate::runtime::Instant;
 use crate::types::{Attr, LockOwner, Version};
 
@@ -42,6 +43,8 @@ pub(super) struct KernelInode {
     pub(super) has_reader: AtomicBool,
     /// A program has opened the file for reading and writing, which a writable shared mapping needs.
     writable: AtomicBool,
+    /// Set once the pages may be dirty. From then on, the transport answers direct reads aside.
+    mapped_pages: OnceLock<MappedPages>,
     /// True if the kernel has taken a new modification time without dropping pages.
     pub(super) is_masked: AtomicBool,
     /// The oldest version of the file that a page in the kernel may show.
@@ -108,6 +111,7 @@ impl KernelInode {
     pub(super) fn inherit(&self, handed: HandedKernelInode) {
         self.opened(handed.since, handed.writable);
         self.has_pages.store(handed.any, Ordering::SeqCst);
+        self.tell_transport();
         *self.writers.lock() = handed.writers;
         handed.sizes.into_iter().for_each(|size| self.sizes.add(size));
         *self.refused.lock() = handed.refused;
@@ -120,6 +124,14 @@ impl KernelInode {
         let mut since = self.since.lock();
         *since = since.or(version);
         self.writable.fetch_or(writable, Ordering::SeqCst);
+        self.tell_transport();
+    }
+
+    /// Call this whenever [`Self::may_be_dirty`] may have become true, before the answer to the kernel.
+    fn tell_transport(&self) {
+        if self.may_be_dirty() {
+            self.mapped_pages.get_or_init(MappedPages::default);
+        }
     }
 
     /// An open has emptied the file.
@@ -131,6 +143,7 @@ impl KernelInode {
     /// The kernel fills a page. Call this before the request is answered.
     pub(super) fn page_read(&self) {
         self.has_pages.store(true, Ordering::SeqCst);
+        self.tell_transport();
     }
 
     /// Returns when the write may be stored; see [`Sizes::turn`].

@@ -149,6 +149,8 @@ impl Mount {
 
     /// Holds all requests back, and returns when the kernel has the answers to the running ones.
     pub(crate) async fn seal(&self) -> io::Result<()> {
+        // An answer that was sent aside may wait for a write-back, which the closed gate would hold.
+        self.intake.settle().await?;
         let gate = &self.intake.gate;
         gate.set(Stage::Closed);
         while !gate.is_idle() {
