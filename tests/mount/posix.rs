@@ -35,6 +35,7 @@ fn attributes(a: &Path, b: &Path) {
     utimensat(CWD, &here, &times, AtFlags::empty()).unwrap();
     let seen = fs::metadata(&there).unwrap();
     assert_eq!((seen.uid(), seen.gid()), (4711, 4712));
+    assert_eq!(seen.blksize(), 16 << 10, "a reader's buffer");
     assert_eq!((seen.atime_nsec(), seen.mtime_nsec()), (123_456_789, 987_654_321));
 
     setxattr(&here, "user.colour", b"blue", XattrFlags::CREATE).unwrap();
@@ -52,6 +53,7 @@ fn attributes(a: &Path, b: &Path) {
     assert_eq!(getxattr(&here, "user.colour", &mut read[..]), Ok(long.len()));
     assert!(read == long);
     fs::write(a.join("full"), "").unwrap();
+    assert_eq!(fs::metadata(a.join("full")).unwrap().blksize(), 1 << 20, "a writer's buffer");
     let add = |at: u32| setxattr(a.join("full"), format!("user.{at}"), &long, XattrFlags::CREATE);
     (0..15).try_for_each(add).unwrap();
     assert_eq!(add(15), Err(Errno::NOSPC));

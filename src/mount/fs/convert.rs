@@ -3,9 +3,18 @@
 use crate::client::{ClientError, outages};
 use crate::fuse::Errno;
 use crate::runtime::Failures;
+use crate::types::FileKind;
 
-/// The I/O size that `st_blksize` advises: the length of the kernel's longest request.
-pub(super) const IO_LEN: u32 = 1 << 20;
+/// The I/O size that `st_blksize` advises. Programs size their buffers by it when they open a file.
+pub(super) const fn advised_io_len(kind: FileKind, size: u64) -> u32 {
+    match kind {
+        // The file is about to be written, and each write is a request. This is the kernel's longest one.
+        FileKind::File if size == 0 => 1 << 20,
+        // Python fills its whole buffer after each seek. `cp` and `cat` take at least 128 KiB in any case.
+        FileKind::File => 16 << 10,
+        _ => 4096,
+    }
+}
 
 /// The attribute that holds the access list of an inode.
 pub(super) const ACCESS_LIST: &[u8] = b"system.posix_acl_access";

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::access_times::AccessTimes;
-use super::convert::{IO_LEN, errno};
+use super::convert::{advised_io_len, errno};
 use super::kernel::{KernelCache, OwnerCache, PageCache, SearchRights};
 use super::open_files::OpenInodes;
 use super::{Common, TTL};
@@ -67,7 +67,7 @@ impl Entries {
             rdev: attr.rdev,
             size: attr.size,
             blocks: used.div_ceil(512),
-            block_size: if attr.kind == FileKind::File { IO_LEN } else { 4096 },
+            block_size: advised_io_len(attr.kind, attr.size),
             atime: self.access_times.of(attr),
             mtime: attr.mtime,
             ctime: attr.ctime,

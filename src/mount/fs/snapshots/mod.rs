@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use self::numbers::{Numbers, SnapshotNode, SnapshotTree, is_tagged};
 pub(super) use self::opens::Opens;
 use super::convert::flag;
-use super::convert::{IO_LEN, errno};
+use super::convert::{advised_io_len, errno};
 use super::data::HOLE_UNIT;
 use super::dir_cookies::NextName;
 use super::dirs::goes_on_elsewhere;
@@ -162,7 +162,7 @@ impl Snapshots {
         let Attr { kind, mode, nlink, uid, gid, rdev, size, atime, mtime, ctime, btime, .. } = *attr;
         let inode = self.shown((tree, attr.inode))?;
         let blocks = attr.used.div_ceil(512);
-        let block_size = if kind == FileKind::File { IO_LEN } else { 4096 };
+        let block_size = advised_io_len(kind, size);
         // One link tells `find` that the number of subdirectories is unknown.
         let (mode, nlink, size) = if tree.is_some() { (mode, nlink, size) } else { (0o555, 1, 0) };
         Ok(KernelAttr {
