@@ -61,6 +61,7 @@ async fn a_size_that_the_kernel_has_cached_decides_nothing() {
     cluster.client().await.set_quota(Account::User(POOR), limit, false).await.unwrap();
     a_failed_write_cuts_nothing_off(&a, &b);
     an_append_keeps_the_order_of_its_pieces(&a, &b);
+    the_flags_of_a_call_decide_whether_it_appends(&a, &b);
     a_lock_makes_a_mapping_as_long_as_its_file(&a, &b);
     a_refused_open_truncates_nothing(&a);
     a_log_that_is_emptied_elsewhere_stays_below_its_limit(&a, &b);
@@ -108,6 +109,26 @@ fn an_append_keeps_the_order_of_its_pieces(a: &Mount, b: &Mount) {
         let log = OpenOptions::new().append(true).custom_flags(libc::O_DIRECT).open(a.path("log")).unwrap();
         assert_eq!(aio::write(&log, &bytes, 0).unwrap(), bytes.len());
         assert!(fs::read(b.path("log")).unwrap()[4..] == bytes);
+    }
+}
+
+fn the_flags_of_a_call_decide_whether_it_appends(a: &Mount, b: &Mount) {
+    let write = |file: &File, bytes: &[u8], flag: libc::c_int| {
+        let flags = rustix::io::ReadWriteFlags::from_bits_retain(flag.cast_unsigned());
+        rustix::io::pwritev2(file, &[std::io::IoSlice::new(bytes)], 0, flags)
+    };
+    fs::write(a.path("records"), "").unwrap();
+    let files = [a, b].map(|mount| OpenOptions::new().write(true).open(mount.path("records")).unwrap());
+    for record in 0..6 {
+        write(&files[usize::from(record % 2)], &[record], libc::RWF_APPEND).unwrap();
+    }
+    assert_eq!(fs::read(a.path("records")).unwrap(), [0, 1, 2, 3, 4, 5]);
+
+    let appender = OpenOptions::new().append(true).open(a.path("records")).unwrap();
+    // Linux knows the flag from 6.9 on.
+    if write(&appender, &[9], libc::RWF_NOAPPEND) != Err(rustix::io::Errno::OPNOTSUPP) {
+        write(&appender, &[6], 0).unwrap();
+        assert_eq!(fs::read(b.path("records")).unwrap(), [9, 1, 2, 3, 4, 5, 6]);
     }
 }
 

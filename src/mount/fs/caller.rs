@@ -240,6 +240,8 @@ pub(super) fn proc_file(pid: u32, name: &str) -> Option<String> {
 pub(super) struct SystemCall {
     pub(super) number: libc::c_long,
     pub(super) args: [u64; 4],
+    /// The flags, if the call is `pwritev2(2)`.
+    pub(super) write_flags: Option<u64>,
     /// True for a worker of io_uring. It has no place in the program, and no call of its own.
     pub(super) is_of_worker: bool,
 }
@@ -287,7 +289,10 @@ impl SystemCall {
         let mut arg = || u64::from_str_radix(words.next()?.strip_prefix("0x")?, 16).ok();
         let is_of_worker = line.trim_end().ends_with(" 0x0");
         let args = if is_of_worker { [0; 4] } else { [arg()?, arg()?, arg()?, arg()?] };
-        Some(Self { number: if is_of_worker { -1 } else { number }, args, is_of_worker })
+        let number = if is_of_worker { -1 } else { number };
+        // The fifth argument is the upper half of the offset.
+        let write_flags = if number == libc::SYS_pwritev2 { arg().and_then(|_| arg()) } else { None };
+        Some(Self { number, args, write_flags, is_of_worker })
     }
 }
 
@@ -377,7 +382,15 @@ mod tests {
     #[test]
     fn a_system_call_has_a_number_and_arguments() {
         let call = SystemCall::parse("72 0x3 0x26 0x7f00 0x0 0x0 0x0 0x7ffc 0x7f2a\n");
-        assert_eq!(call, Some(SystemCall { number: 72, args: [3, 0x26, 0x7f00, 0], is_of_worker: false }));
+        assert_eq!(
+            call,
+            Some(SystemCall {
+                number: 72,
+                args: [3, 0x26, 0x7f00, 0],
+                write_flags: None,
+                is_of_worker: false
+            })
+        );
         assert_eq!(SystemCall::parse("-1 0x7ffc 0x7f2a\n"), None, "a page fault");
     }
 

@@ -203,12 +203,15 @@ impl Workarounds {
     pub(in crate::fs) async fn write_call(
         &self,
         unique: u64,
-        write: Write,
+        mut write: Write,
         from_cache: bool,
     ) -> Result<Answer, Errno> {
         let open = self.files.get(write.handle).ok_or(Errno::BADF)?;
         if from_cache {
             return self.write_pages(&open, write).await;
+        }
+        if !open.is_cached {
+            open.kernel.write_arrived(&open.file, &mut write).await;
         }
         let begun = open.kernel.write_begun(unique, &write).await?;
         let written = if open.is_cached {

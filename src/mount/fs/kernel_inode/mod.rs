@@ -3,6 +3,7 @@
 //! Operations report events here, and the trackers draw the consequences.
 //! Holds: outside this folder, only the workarounds of `kernel` use a tracker.
 
+mod append_flags;
 mod growth;
 mod mapped_writes;
 mod owner;
@@ -20,6 +21,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use self::append_flags::AppendFlags;
 use self::growth::Growth;
 use self::mapped_writes::MappedWrites;
 pub(super) use self::owner::Owner;
@@ -60,6 +62,7 @@ pub(super) struct KernelInode {
     pub(super) refused: Mutex<RefusedPages>,
     pub(super) growth: Growth,
     pub(super) sizes: Sizes,
+    append_flags: AppendFlags,
     pub(super) truncate_guard: TruncateGuard,
 }
 
@@ -144,6 +147,11 @@ impl KernelInode {
     pub(super) fn page_read(&self) {
         self.has_pages.store(true, Ordering::SeqCst);
         self.tell_transport();
+    }
+
+    /// Call this first for a direct write; see [`AppendFlags::apply`].
+    pub(super) async fn write_arrived(&self, file: &File, write: &mut Write) {
+        self.append_flags.apply(&self.sizes, file, write).await;
     }
 
     /// Returns when the write may be stored; see [`Sizes::turn`].

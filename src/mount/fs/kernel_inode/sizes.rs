@@ -112,6 +112,11 @@ impl Sizes {
         self.state.lock().sizes.contains(&size)
     }
 
+    /// True if this is the largest size that the kernel may have.
+    pub(in crate::fs) fn is_largest(&self, size: u64) -> bool {
+        self.state.lock().sizes.last() == Some(&size)
+    }
+
     /// True if the kernel may have a smaller size than this one.
     pub(in crate::fs) fn may_be_below(&self, size: u64) -> bool {
         self.state.lock().sizes.first().copied().unwrap_or(0) < size
