@@ -23,7 +23,7 @@ use self::crash_recovery::Served;
 use self::figures::Status;
 use super::caches::Caches;
 use super::fs::{Atime, Echoes, FsOptions, MountFs};
-use super::fuse::{self, Mount, MountError, Notifier};
+use super::fuse::{self, Mount, MountError, Notifier, PathWalker};
 use super::ipc::IpcStream;
 pub use super::options::MountOptions;
 use super::shared_superblock::{self, DeviceSocket, Joined, Joiners, Others, StartTurn};
@@ -481,7 +481,7 @@ impl Server {
         fs.mounted_as(mount.minor());
         let tasks = Tasks::new();
         tasks.spawn("mount-flush", fs.clone().flush_behind(tasks.stopping()));
-        tasks.spawn("mount-kernel", fs.clone().watch_kernel(tasks.stopping()));
+        tasks.spawn("mount-kernel", fs.clone().watch_kernel(PathWalker::of(&mount), tasks.stopping()));
         tasks.spawn("mount-access-times", fs.clone().report_reads(tasks.stopping()));
         tasks.spawn("mount-snapshot", fs.clone().use_snapshots(tasks.stopping()));
         tasks.spawn_until_stop("mount-sealings", fs.clone().answer_sealings());

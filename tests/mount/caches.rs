@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use pohmelfs::OpenOptions;
 use pohmelfs_kit::mounts::{Mount, possible};
@@ -81,7 +81,6 @@ async fn contents_are_fetched_once_and_no_cache_shows_wrong_bytes() {
     pages_are_exact_at_each_open(&cluster, &plain, &third);
     programs_start_from_pages_until_they_change(&cluster, &third, &plain).await;
     a_stat_does_not_wait_for_an_upload(&mut cluster, &plain).await;
-    names_live_long_and_hide_no_change(&cluster, &third).await;
 
     // A stopped mount stands for a disk that hangs.
     let hung =
@@ -154,24 +153,6 @@ async fn programs_start_from_pages_until_they_change(cluster: &Cluster, runner: 
         })
         .await;
     }
-}
-
-async fn names_live_long_and_hide_no_change(cluster: &Cluster, other: &Mount) {
-    let cached = Mount::start(cluster, "names", &["-o", "pagecache"]).await;
-    let lookups = || stats(cluster, &cached).ops.iter().find(|op| op.name == "lookup").unwrap().count;
-    let look = |count| assert!((0..count).rev().all(|n| small(&cached, n).is_file()));
-    until("names that outlive a lease", async || {
-        look(SMALL_COUNT);
-        let before = lookups();
-        tokio::time::sleep(Duration::from_millis(400)).await;
-        look(50);
-        let count = lookups() - before;
-        if count < 10 { Ok(()) } else { Err(format!("{count} lookups")) }
-    })
-    .await;
-    fs::rename(small(other, 0), small(other, 1)).unwrap();
-    assert!(!small(&cached, 0).exists());
-    assert!(fs::read(small(&cached, 1)).unwrap() == contents(2));
 }
 
 async fn a_stat_does_not_wait_for_an_upload(cluster: &mut Cluster, mount: &Mount) {

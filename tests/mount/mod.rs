@@ -32,6 +32,7 @@ mod listing;
 mod lock_crowd;
 mod lock_model;
 mod locks;
+mod long_names;
 mod mapped_limits;
 mod mappings;
 mod notify;

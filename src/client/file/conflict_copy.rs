@@ -45,6 +45,7 @@ impl File {
             let separator = if tokens.maps_users() { '.' } else { '/' };
             saved = copied.map(|()| format!("lost+found{separator}{}/{name}", user.uid));
         }
+        self.core().records.changed_behind_kernel();
         match saved {
             Ok(saved_as) => logs::error!(path, %saved_as, "{PARTIAL_ADVICE}"),
             Err(error) if error.is_outage() => return Err(error),

@@ -516,6 +516,35 @@ impl Client {
             && inode.is_none_or(|inode| records.read_unleased(|part| part.placed(None, inode).is_some()))
     }
 
+    /// True if the client's leases hold for the next `span`.
+    #[must_use]
+    #[macros::internal]
+    pub fn has_leases_for(&self, span: Duration) -> bool {
+        self.core.records.are_leased_for(span)
+    }
+
+    /// Renews the leases if they have ended. True if the client has heard all recalls from before this call.
+    #[macros::boxed]
+    #[macros::internal]
+    pub async fn renew_leases(&self, patience: Duration) -> bool {
+        self.has_lease(None) || self.core.records.renew(&self.core.connection, patience).await
+    }
+
+    /// The parent of a directory, if its record is cached. That record may be outdated.
+    #[must_use]
+    #[macros::internal]
+    pub fn cached_parent(&self, dir: InodeId) -> Option<InodeId> {
+        self.core.records.read_unleased(|part| part.placed(None, dir))?.1
+    }
+
+    /// True if the cached records say that `parent` has no such name.
+    #[must_use]
+    #[macros::internal]
+    pub fn is_known_missing(&self, parent: InodeId, name: Name) -> bool {
+        let query = Query::Steps { start: parent, names: vec![name] };
+        matches!(self.core.answer_from_here(&self.cred, &query), Some(Err(crate::types::FsError::NotFound)))
+    }
+
     /// The attributes of the inode with this name, and how long a kernel may cache them. No other client
     /// changes the answer during that time.
     ///

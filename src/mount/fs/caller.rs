@@ -283,6 +283,47 @@ impl SystemCall {
         [libc::SYS_openat, libc::SYS_mkdirat, libc::SYS_renameat2, libc::SYS_unlinkat].contains(&self.number)
     }
 
+    /// True for calls on a path that may lock a directory before they check its permissions. The kernel
+    /// repeats them after ESTALE.
+    pub(super) fn locks_dir(self) -> bool {
+        let creates = |flags: u64| flags & libc::O_CREAT as u64 != 0;
+        match self.number {
+            libc::SYS_openat => creates(self.args[2]),
+            libc::SYS_utimensat => self.args[1] != 0,
+            #[cfg(target_arch = "x86_64")]
+            libc::SYS_open => creates(self.args[1]),
+            #[cfg(target_arch = "x86_64")]
+            libc::SYS_creat
+            | libc::SYS_mkdir
+            | libc::SYS_mknod
+            | libc::SYS_link
+            | libc::SYS_symlink
+            | libc::SYS_rename
+            | libc::SYS_rmdir
+            | libc::SYS_unlink => true,
+            #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+            libc::SYS_renameat => true,
+            libc::SYS_openat2
+            | libc::SYS_mkdirat
+            | libc::SYS_mknodat
+            | libc::SYS_linkat
+            | libc::SYS_symlinkat
+            | libc::SYS_renameat2
+            | libc::SYS_unlinkat
+            | libc::SYS_setxattr
+            | libc::SYS_lsetxattr
+            | libc::SYS_removexattr
+            | libc::SYS_lremovexattr => true,
+            _ => false,
+        }
+    }
+
+    /// True for calls on a descriptor that check its permissions under its lock, and use no name.
+    pub(super) const fn changes_descriptor(self) -> bool {
+        matches!(self.number, libc::SYS_fsetxattr | libc::SYS_fremovexattr)
+            || (self.number == libc::SYS_utimensat && self.args[1] == 0)
+    }
+
     pub(super) fn parse(line: &str) -> Option<Self> {
         let mut words = line.split_ascii_whitespace();
         let number = words.next()?.parse().ok()?;

@@ -15,7 +15,7 @@ use super::convert::{errno, flag};
 use super::dir_cookies::{DirCookies, NextName};
 use super::entries::Entries;
 use super::inotify::Inotify;
-use super::kernel::{Arrival, KernelCache, PageCache};
+use super::kernel::{Arrival, KernelCache, LongNames};
 use super::open_files::{HandedHandles, Handles, OpenInodes};
 use super::syncfs::Syncer;
 use super::{Common, caller};
@@ -184,7 +184,7 @@ pub(super) struct Directories {
     client: Client,
     kernel: Arc<KernelCache>,
     inodes: Arc<OpenInodes>,
-    page_cache: Arc<PageCache>,
+    long_names: Arc<LongNames>,
     syncer: Arc<Syncer>,
     access_times: Arc<AccessTimes>,
     entries: Arc<Entries>,
@@ -194,7 +194,7 @@ pub(super) struct Directories {
 impl Directories {
     pub(super) fn new(
         common: &Common,
-        page_cache: &Arc<PageCache>,
+        long_names: &Arc<LongNames>,
         syncer: &Arc<Syncer>,
         access_times: &Arc<AccessTimes>,
         entries: &Arc<Entries>,
@@ -206,7 +206,7 @@ impl Directories {
             client: common.client.clone(),
             kernel: common.kernel.clone(),
             inodes: common.inodes.clone(),
-            page_cache: page_cache.clone(),
+            long_names: long_names.clone(),
             syncer: syncer.clone(),
             access_times: access_times.clone(),
             entries: entries.clone(),
@@ -357,7 +357,7 @@ impl Directories {
             .and_then(|(attr, ttl)| self.kernel.list(arrival, name, self.entries.cached_entry(&attr, ttl)))
         {
             Some(mut entry) => {
-                self.page_cache.prolong(arrival, &mut entry);
+                self.long_names.prolong_entry(arrival, name, &mut entry);
                 page.push_plus(&entry, position, name)
             }
             None => page.push(self.kernel.number(line.inode), position, line.kind, name),

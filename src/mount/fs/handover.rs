@@ -79,7 +79,9 @@ impl MountFs {
     }
 
     /// Stores all that the mount has received, and lets files notice an earlier loss of their session.
+    /// The next program knows no name with the long TTL, so these end.
     pub(crate) async fn settle(&self) -> io::Result<()> {
+        self.shared.workarounds.long_names.end_all().await;
         for open in self.shared.files.all() {
             open.file.renew().await;
         }

@@ -16,8 +16,8 @@
 //! it, and `locks` uses all of them.
 //!
 //! Holds: a query about names and attributes gets the answer that the cluster would give, mostly from records
-//! that the client keeps under leases. The kernel keeps such an answer for some milliseconds. During that
-//! time, no other mount can change what the answer describes. A write that has returned is seen by every
+//! that the client keeps under leases. The kernel keeps such an answer until another mount changes what it
+//! describes, or for some milliseconds, which that change awaits. A write that has returned is seen by every
 //! reader, on this mount and on all others. Every operation ends by its deadline, except a wait for a lock
 //! and the transfers of mapped pages. An operation that moves bytes gets a new deadline as long as they move.
 //! Not here: permissions. The kernel checks them before it sends a request (decision 0023).
@@ -65,7 +65,7 @@ use crate::runtime::{Handle, StopSignal};
 use crate::types::sessions::FencedLock;
 use crate::types::{InodeId, KeyUsers, Name};
 
-use super::fuse::{Answer, Errno, Filesystem, Interrupt, Negotiated, Notifier, Op, Request};
+use super::fuse::{Answer, Errno, Filesystem, Interrupt, Negotiated, Notifier, Op, PathWalker, Request};
 
 use self::access_times::AccessTimes;
 pub use self::access_times::Atime;
@@ -214,15 +214,8 @@ impl Shared {
         let pinned_reads = Arc::new(PinnedReads::new(&common, &mappings));
         let owner_cache = Arc::new(OwnerCache::new(&common));
         let search_rights = Arc::new(SearchRights::new(&common));
-        let workarounds = Workarounds::new(
-            &common,
-            &writer,
-            &mappings,
-            &page_cache,
-            &pinned_reads,
-            &owner_cache,
-            &search_rights,
-        );
+        let workarounds =
+            Workarounds::new(&common, &writer, &mappings, &pinned_reads, &owner_cache, &search_rights);
         let locks = Arc::new(Locks::new(&common, &fence, &tracer, &mappings, &lost_pages));
         let fenced_calls = FencedCalls::new(&common, &fence, &tracer, &lost_pages);
         let fence_reports = FenceReports::new(&common, &fence, &tracer);
@@ -232,7 +225,8 @@ impl Shared {
         let entries =
             Arc::new(Entries::new(&common, &page_cache, &owner_cache, &search_rights, &access_times));
         let inotify = Arc::new(Inotify::new(&common));
-        let dirs = Directories::new(&common, &page_cache, &syncer, &access_times, &entries, &inotify);
+        let dirs =
+            Directories::new(&common, &workarounds.long_names, &syncer, &access_times, &entries, &inotify);
         let space = Arc::new(Space::new(&common));
         let timeouts = Arc::new(Timeouts::new(&common));
         let snapshots = Snapshots::new(&common, &pinned_reads, &entries, &space, &timeouts);
@@ -329,13 +323,16 @@ impl MountFs {
     }
 
     /// Keeps the kernel's names and attributes exact, until the stop signal.
-    pub(crate) async fn watch_kernel(self, stop: StopSignal) {
-        let Shared { kernel, client, .. } = &*self.shared;
-        // Both jobs are needless once the mount stops.
+    pub(crate) async fn watch_kernel(self, walker: PathWalker, stop: StopSignal) {
+        let Shared { kernel, client, workarounds, .. } = &*self.shared;
+        // These jobs are needless once the mount stops.
         tokio::select! {
             () = stop.stopped() => {}
             () = kernel.clone().watch_answers(|node, span| client.is_protected(kernel.inode(node), span)) => {}
             () = kernel.clone().drop_removed_names() => {}
+            () = workarounds.long_names.keep_leases() => {}
+            () = workarounds.name_gate.clone().expire_doubts() => {}
+            () = workarounds.moved_dirs.carry_out(walker) => {}
         }
     }
 
@@ -383,7 +380,13 @@ impl MountFs {
         {
             return answer;
         }
-        workarounds.around(request, |request, arrival| self.answer(request, arrival, interrupt)).await
+        let asker = matches!(request.op, Op::Getattr { .. }).then_some(request.caller.pid);
+        let answer =
+            workarounds.around(request, |request, arrival| self.answer(request, arrival, interrupt)).await;
+        if let (Some(thread), Err(Errno::STALE)) = (asker, &answer) {
+            self.shared.create_races.note_restart(thread);
+        }
+        answer
     }
 
     /// Answers a request before its deadline, or soon after its caller is killed.
@@ -521,6 +524,7 @@ impl Filesystem for MountFs {
     }
 
     fn agreed(&self, negotiated: Negotiated) {
+        self.shared.workarounds.long_names.agreed(negotiated);
         self.shared.tracer.set_unmap_waits(negotiated.unmap_waits());
         let direct_io = self.shared.options.direct_io.unwrap_or(negotiated.maps_shared());
         self.shared.uses_page_cache.store(!direct_io, Ordering::Relaxed);

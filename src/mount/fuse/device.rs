@@ -96,8 +96,10 @@ impl Device {
                 let head = abi::InvalInodeOut { inode: *inode, offset, len };
                 self.write(0, notify::INVAL_INODE, [head.as_bytes()].into_iter())
             }
-            Notification::Entry { parent, name } => {
-                let head = abi::InvalEntryOut { parent: *parent, name_len: name_len(name)?, flags: 0 };
+            Notification::Entry { parent, name } | Notification::Expiry { parent, name } => {
+                // `FUSE_EXPIRE_ONLY` is the lowest bit.
+                let flags = matches!(notification, Notification::Expiry { .. }).into();
+                let head = abi::InvalEntryOut { parent: *parent, name_len: name_len(name)?, flags };
                 self.write(0, notify::INVAL_ENTRY, [head.as_bytes(), name, b"\0"].into_iter())
             }
         }

@@ -37,6 +37,7 @@ mod notify_threads;
 mod op;
 mod options;
 mod parse;
+mod path_walk;
 mod private;
 pub(crate) mod read_buffers;
 mod request_timeout;
@@ -70,6 +71,7 @@ pub use op::{Caller, Lock, LockCall, LockKind, Op, Request, Seek, SetAttr, Xattr
 pub(crate) use options::Shows;
 pub use options::Submount;
 pub use options::{Negotiated, Options, Transport};
+pub(crate) use path_walk::PathWalker;
 pub(crate) use private::{Inside, PrivateMount};
 pub(crate) use request_timeout::may_abort;
 pub use session::Mount;

@@ -5,7 +5,7 @@
 //! may be waiting for a handler.
 //! Holds: the queue is bounded. Only the drops of cached pages wait for the kernel. The kernel may have to
 //! wait for answers to other requests before it can finish such a drop, so each drop occupies a thread.
-//! `barrier` and `drop_name` bypass the queue: the calling thread writes them.
+//! `barrier`, `drop_name` and `expire_name` bypass the queue: the calling thread writes them.
 
 use std::sync::Arc;
 
@@ -33,6 +33,13 @@ pub enum Notification {
     },
     /// Drop what the kernel has cached about a name, even if that is only "no such name".
     Entry {
+        /// The directory.
+        parent: u64,
+        /// The name.
+        name: Bytes,
+    },
+    /// Ask for a name again before its next use. If it is unchanged, the mounts on it stay.
+    Expiry {
         /// The directory.
         parent: u64,
         /// The name.
@@ -126,6 +133,11 @@ impl Notifier {
     /// call this.
     pub(crate) fn drop_name(&self, parent: u64, name: &[u8]) {
         self.write(&Notification::Entry { parent, name: Bytes::copy_from_slice(name) });
+    }
+
+    /// Makes the kernel ask for a name again. Blocks as [`Notifier::drop_name`] does.
+    pub(crate) fn expire_name(&self, parent: u64, name: &[u8]) {
+        self.write(&Notification::Expiry { parent, name: Bytes::copy_from_slice(name) });
     }
 
     /// Queues a notification. Returns false if the queue is full and the notification is lost. If the mount

@@ -189,6 +189,11 @@ impl Negotiated {
         self.minor >= 44
     }
 
+    /// True if the kernel can expire a name without dropping it (Linux 6.5).
+    pub(crate) const fn expires_names(&self) -> bool {
+        self.capabilities & super::abi::cap::HAS_EXPIRE_ONLY != 0
+    }
+
     /// True if files that bypass the kernel's cache can still be mapped shared.
     pub(crate) const fn maps_shared(&self) -> bool {
         self.capabilities & super::abi::cap::DIRECT_IO_ALLOW_MMAP != 0

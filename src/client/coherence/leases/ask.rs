@@ -3,7 +3,7 @@
 //! Holds: a request for records goes to a server once, however slow it is. If there is no leader, or the
 //! leader gives no leases, the query goes to the cluster in the ordinary way. While records are in use, one
 //! watch request is always open at the leader: its reply delivers recalls at once and extends the leases. An
-//! idle client lets its leases end, so that no update waits for it.
+//! idle client lets its leases end, so that no update waits for it, unless its kernel still relies on them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -50,6 +50,19 @@ impl RecordCache {
         !asked.is_leased
             && self.read_unleased(|part| part.answer(None, cred, query).is_ok())
             && self.renewal.wait(self.sources.delay()).await
+    }
+
+    /// Renews leases that have ended. True if the client has heard all recalls from before this call.
+    pub(crate) async fn renew(&self, connection: &Connection, patience: Duration) -> bool {
+        let asked = self.state.read().asked();
+        let request = MetaRequest::Watch { holder: asked.holder, wait_ms: 0, prolongs: true };
+        let Ok(Some(terms)) = runtime::timeout(patience, ask(connection, &request, patience)).await else {
+            return false;
+        };
+        let is_taken = self.state.write().take_terms(&asked, &terms);
+        self.wanted.notify_one();
+        // Only a server that still leads prolongs leases.
+        is_taken && terms.span_ms > 0
     }
 
     /// Asks a server for the records that answer `query`. Pass them to [`RecordCache::take`].
@@ -144,7 +157,9 @@ pub(crate) async fn watch(connection: Arc<Connection>, records: Arc<RecordCache>
             }
         };
         let usage = records.usage();
-        let prolongs = usage.answered + usage.asked > used || records.sources.is_asking();
+        let prolongs = usage.answered + usage.asked > used
+            || records.sources.is_asking()
+            || records.kernel_needs_leases();
         used = usage.answered + usage.asked;
         // The client can confirm a recall only when the kernel's cached copy of the records has expired.
         // `wait` is the time until then. Round it up, so that the next watch request can carry the

@@ -23,6 +23,11 @@ pub trait Kernel: Debug + Send + Sync {
     /// this comes before each change of a once leased inode by another client, as long as the leases hold.
     fn end_lease(&self, inode: Option<InodeId>);
 
+    /// True while the kernel has answers that only a recall ends. The client then keeps its leases alive.
+    fn needs_leases(&self) -> bool {
+        false
+    }
+
     /// True if a program may still use this orphan without having opened it. The cluster then asks again.
     fn holds(&self, orphan: InodeId) -> bool;
 
@@ -50,6 +55,17 @@ impl RecordCache {
     /// True if the leases hold for the next `span`.
     pub(crate) fn are_leased_for(&self, span: Duration) -> bool {
         self.state.read().until.is_some_and(|until| runtime::now() + span < until)
+    }
+
+    /// See [`Kernel::needs_leases`].
+    pub(super) fn kernel_needs_leases(&self) -> bool {
+        let kernel = self.state.read().kernel.clone();
+        kernel.is_some_and(|kernel| kernel.needs_leases())
+    }
+
+    /// Call this after a change of names that has not come through the kernel, and that no recall reports.
+    pub(crate) fn changed_behind_kernel(&self) {
+        self.state.read().give_up(None);
     }
 
     /// See [`Kernel::place`].

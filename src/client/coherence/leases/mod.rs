@@ -583,6 +583,11 @@ impl Updating {
         self.is_over = true;
         let mut state = self.cache.state.write();
         state.end_own(&self.touching);
+        if brought.is_none() {
+            // The kernel may take the call for failed, and the leader sends this client no recall.
+            let dirs = self.touching.slots.iter().map(|(dir, _)| dir);
+            self.touching.doubted().iter().chain(dirs).for_each(|inode| state.give_up(Some(*inode)));
+        }
         let span = brought.as_ref().map(|brought| Duration::from_millis(brought.terms.span_ms.into()));
         state.awaited_until = state.awaited_until.max(span.map(|span| runtime::now() + span));
         // First decide which of the new records may be cached. The order matters: the code below notes this

@@ -367,6 +367,7 @@ impl Echoes {
         if feeds.is_empty() {
             return;
         }
+        inotify.kernel.expect_echoes();
         self.0.lock().await.positions = feeds.iter().map(|feed| feed.position.clone()).collect();
         inotify
             .state

@@ -37,6 +37,8 @@ struct Answer {
     ttls: (Duration, Duration),
     wakeup: Wakeup,
     is_outdated: bool,
+    /// True if a name in the answer has got the long TTL instead.
+    is_long: bool,
 }
 
 impl Answer {
@@ -100,11 +102,24 @@ impl Answers {
                 ttls: (ttl, ttl),
                 wakeup: Wakeup::of(arrival.thread),
                 is_outdated: false,
+                is_long: false,
             });
             answer.children.extend((node != arrival.node).then_some(node));
             answer.ttls = (answer.ttls.0.min(ttl), answer.ttls.1.max(ttl));
         }
         true
+    }
+
+    /// Notes that the answer to a request may get the long TTL.
+    pub(super) fn note_long(&self, arrival: Arrival) {
+        let mut shard = self.shards.of(arrival.thread.into()).lock();
+        shard.untaken.entry(arrival.thread).and_modify(|answer| answer.is_long = true);
+    }
+
+    /// True if some thread may not have taken a name in `dir` with the long TTL yet.
+    pub(super) fn has_untaken_long(&self, dir: u64) -> bool {
+        let is_meant = |answer: &Answer| answer.is_long && answer.arrival.node == dir;
+        self.shards.each().any(|shard| shard.lock().untaken.values().any(is_meant))
     }
 
     /// True if the client has given up no inode since a request arrived.

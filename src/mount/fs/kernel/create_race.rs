@@ -29,6 +29,11 @@ impl CreateRaces {
         losers.insert(thread, runtime::now()).is_some()
     }
 
+    /// Notes that another request of `thread` has got ESTALE, so that the kernel repeats its call.
+    pub(in crate::fs) fn note_restart(&self, thread: u32) {
+        self.loses_again(thread);
+    }
+
     /// Notes that `thread` has opened a file. The number 0 stands for many threads, so it stays.
     pub(in crate::fs) fn end(&self, thread: u32) {
         if thread != 0 {

@@ -18,9 +18,12 @@ mod busy_dirs;
 mod by_handle;
 mod create_race;
 mod evicted_names;
+mod long_names;
 mod long_ttl;
 mod lost_pages;
 mod mapped;
+mod moved_dirs;
+mod name_gate;
 mod nodes;
 mod owner_cache;
 mod page_cache;
@@ -39,7 +42,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockWriteGuard};
 use rustix::fs::RenameFlags;
 use tokio::sync::Notify;
 
@@ -49,14 +52,15 @@ use super::kernel_inode::{KernelInode, Owner};
 use super::wakeup::STARVED_MAX;
 use crate::client::Kernel;
 use crate::fuse::{Answer, Attr, Entry, Errno, Notifier, Op, Request};
-use crate::runtime::{self, Instant};
+use crate::runtime;
 use crate::types::{FileKind, InodeId, Name};
 
 pub(super) use self::answers::Arrival;
 use self::answers::{Answers, TICK};
 use self::busy_dirs::{BusyDirs, Running};
 pub(super) use self::create_race::CreateRaces;
-use self::long_ttl::{LIFE, LongTtls};
+pub(super) use self::long_names::LongNames;
+use self::long_ttl::LongTtls;
 pub(super) use self::lost_pages::LostPages;
 pub(super) use self::mapped::Mappings;
 use self::nodes::Nodes;
@@ -85,6 +89,8 @@ pub(super) struct KernelCache {
     busy_dirs: BusyDirs,
     has_answers: Notify,
     has_orphans: Notify,
+    has_long_ttls: Notify,
+    has_doubts: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -92,6 +98,10 @@ struct State {
     nodes: Nodes,
     answers: Answers,
     long_ttls: LongTtls,
+    /// True if the kernel can expire a name without dropping it.
+    expires_names: bool,
+    /// True with `-o notify`. An echo needs its lookups to reach the mount, so no name gets the long TTL.
+    has_echoes: bool,
     /// Nodes of orphans whose names are to be dropped.
     orphans: BTreeSet<u64>,
     /// By thread: a lookup that was answered from memory, the node that it gave, and why it had failed.
@@ -141,42 +151,60 @@ pub(super) struct Call<'k> {
     must_wait: bool,
     /// The error with which the request must fail; see [`KernelCache::keep_name`].
     pub(super) doom: Option<Errno>,
-    _running: (Running<'k>, Option<Running<'k>>),
+    running: [Option<Running<'k>>; 2],
 }
 
 impl KernelCache {
     pub(super) fn new(root: InodeId, notifier: Notifier) -> Self {
-        let (state, busy_dirs, has_answers, has_orphans) = Default::default();
-        Self { root, minor: AtomicU32::new(0), notifier, state, busy_dirs, has_answers, has_orphans }
+        Self {
+            root,
+            minor: AtomicU32::new(0),
+            notifier,
+            state: RwLock::default(),
+            busy_dirs: BusyDirs::default(),
+            has_answers: Notify::new(),
+            has_orphans: Notify::new(),
+            has_long_ttls: Notify::new(),
+            has_doubts: Notify::new(),
+        }
     }
 
     /// True if the kernel may still use an answer without asking.
     pub(super) fn has_answers(&self) -> bool {
         let mut state = self.state.write();
-        !state.answers.is_empty() || state.long_ttls.until(runtime::now()).is_some()
+        !state.answers.is_empty() || state.long_ttls.len() > 0
     }
 
-    /// Gives an entry the long TTL, after [`Call::end`] or [`KernelCache::list`] has noted it. Only a
-    /// directory without recent recalls gets more than a tick, so waits for such names are rare.
-    pub(super) fn prolong(&self, arrival: Arrival, entry: &mut Entry) {
+    fn set_expires_names(&self, expires_names: bool) {
+        self.state.write().expires_names = expires_names;
+    }
+
+    /// Notes that `-o notify` begins.
+    pub(super) fn expect_echoes(&self) {
+        self.state.write().has_echoes = true;
+        self.doubt(LongTtls::doubt_all);
+    }
+
+    fn has_long_names(&self, dir: u64) -> bool {
+        self.state.read().long_ttls.has_names(dir)
+    }
+
+    /// Lets `change` doubt long names, or end the life of long attributes.
+    fn doubt(&self, change: impl FnOnce(&mut LongTtls)) {
         let mut state = self.state.write();
-        if entry.attr_ttl > TICK
-            && state.answers.is_undisturbed(arrival)
-            && state.long_ttls.give(arrival.node, entry.inode, runtime::now())
-        {
-            entry.entry_ttl = LIFE;
-            entry.attr_ttl = LIFE;
+        change(&mut state.long_ttls);
+        self.send_barriers(state);
+    }
+
+    /// Sends the barriers that a change of the long names needs. The state stays locked, or else a second
+    /// recall could be confirmed before the barrier of the first.
+    fn send_barriers(&self, mut state: RwLockWriteGuard<'_, State>) {
+        for node in state.long_ttls.take_voided() {
+            self.notifier.barrier(node);
         }
-    }
-
-    /// Until when the kernel may have names with the long TTL.
-    pub(super) fn long_ttl_until(&self) -> Option<Instant> {
-        self.state.read().long_ttls.until(runtime::now())
-    }
-
-    /// Until when such a name in `dir` may be wrong, if the client has heard all recalls.
-    pub(super) fn outdated_until(&self, dir: u64) -> Option<Instant> {
-        self.state.read().long_ttls.outdated_until(dir, runtime::now())
+        if state.long_ttls.doubted_dirs().next().is_some() {
+            self.has_doubts.notify_one();
+        }
     }
 
     pub(super) fn handed(&self) -> HandedNodes {
@@ -215,7 +243,8 @@ impl KernelCache {
     pub(super) fn begin(&self, request: &Request) -> Call<'_> {
         let naming = Naming::of(request);
         let target = if let Op::Rename { new_parent, .. } = request.op { Some(new_parent) } else { None };
-        let running = (self.busy_dirs.begin(request.inode), target.map(|dir| self.busy_dirs.begin(dir)));
+        let locked = busy_dirs::may_hold_lock(&request.op).then_some(request.inode);
+        let running = [locked, target].map(|dir| dir.map(|dir| self.busy_dirs.begin(dir)));
         let state = self.state.read();
         let arrival = state.answers.arrive(request.caller.pid, request.inode, runtime::now());
         let must_wait = state.answers.must_wait(arrival);
@@ -229,7 +258,7 @@ impl KernelCache {
             _ => {}
         }
         let doom = if may_be_next_step { self.follow_lookup(request, arrival) } else { None };
-        Call { cache: self, arrival, naming, must_wait, doom, _running: running }
+        Call { cache: self, arrival, naming, must_wait, doom, running }
     }
 
     /// Notes a request that may follow a lookup of a moved directory, or one that was answered from memory.
@@ -340,22 +369,27 @@ impl KernelCache {
 
     fn give(&self, state: &State, arrival: Arrival, node: u64, ttl: Duration) -> bool {
         self.has_answers.notify_one();
-        state.long_ttls.outdated_until(node, arrival.at).is_none() && state.answers.give(arrival, node, ttl)
+        !state.long_ttls.has_doubts(node) && state.answers.give(arrival, node, ttl)
     }
 
     fn rename(&self, thread: u32, names: [Dentry; 2], exchanges: bool) {
         let mut state = self.state.write();
         let now = runtime::now();
-        let mut outdated = Vec::new();
-        let [source, target] = &names;
-        for (from, to) in [(source, target)].into_iter().chain(exchanges.then_some((target, source))) {
-            if state.nodes.named(from).is_some_and(|node| state.long_ttls.moved(node, [from.0, to.0], now)) {
-                outdated.push(to.0);
+        let is_dir = |node| state.nodes.last_attr(node).is_some_and(|attr| attr.kind == FileKind::Dir);
+        // A name that `nodes` has forgotten may be that of a file too. No node has the id 0.
+        let files = names.each_ref().map(|name| match state.nodes.named(name) {
+            _ if !state.expires_names => None,
+            Some(node) => Some(node).filter(|node| !is_dir(*node)),
+            None => Some(0),
+        });
+        state.long_ttls.rename(&names, files, exchanges);
+        for (dir, _) in &names {
+            if *dir != number_of(*dir) || !state.nodes.is_single(*dir) {
+                state.long_ttls.doubt_dir(*dir, now);
             }
         }
         state.nodes.rename(thread, names, exchanges, now);
-        drop(state);
-        outdated.into_iter().for_each(|dir| self.notifier.barrier(dir));
+        self.send_barriers(state);
     }
 
     /// Notes that the kernel has dropped references to a node.
@@ -485,7 +519,6 @@ impl KernelCache {
             if self.state.read().orphans.is_empty() {
                 self.has_orphans.notified().await;
             }
-            self.busy_dirs.reset();
             runtime::sleep(QUIET).await;
             let cache = self.clone();
             runtime::blocking("mount-drop-names", move || cache.drop_quiet_names()).await;
@@ -497,7 +530,7 @@ impl KernelCache {
         for node in orphans {
             let names = self.state.read().nodes.names_of_removed(node);
             for name in names {
-                if self.busy_dirs.is_quiet(name.0) {
+                if self.busy_dirs.is_quiet(name.0, QUIET) {
                     self.state.write().nodes.name(name.clone(), None, runtime::now());
                     self.notifier.drop_name(name.0, &name.1);
                 } else {
@@ -516,9 +549,14 @@ impl Kernel for KernelCache {
     fn end_lease(&self, inode: Option<InodeId>) {
         // After this call, no request that is under way gives a long TTL.
         self.give_up(inode);
-        let dirs =
-            self.state.write().long_ttls.end_lease(inode.map(|inode| self.number(inode)), runtime::now());
-        BTreeSet::from_iter(dirs).into_iter().for_each(|dir| self.notifier.barrier(dir));
+        let Some(number) = inode.map(|inode| self.number(inode)) else {
+            return self.doubt(LongTtls::doubt_all);
+        };
+        self.doubt(|long_ttls| long_ttls.end_lease(number, runtime::now()));
+    }
+
+    fn needs_leases(&self) -> bool {
+        self.state.read().long_ttls.len() > 0
     }
 
     fn place(&self, inode: InodeId) -> Option<(InodeId, Name)> {
@@ -548,6 +586,11 @@ impl Call<'_> {
         while self.must_wait && self.cache.state.read().answers.must_wait(self.arrival) {
             runtime::sleep(TICK / 2).await;
         }
+    }
+
+    /// Lets the names of the request's directory be expired while the request waits.
+    fn step_aside(&mut self) {
+        self.running.iter_mut().filter_map(Option::take).for_each(Running::step_aside);
     }
 
     /// Notes what the kernel learns from the answer. Chooses its node id, and may take its time to live away.
@@ -580,11 +623,18 @@ impl Call<'_> {
                     };
                 }
                 cache.enter(&mut state, arrival, entry);
+                if !state.nodes.is_single(entry.inode) {
+                    state.long_ttls.doubt_dir(number_of(entry.inode), runtime::now());
+                }
                 match naming {
                     Naming::Finds(name) => state.nodes.name(name, Some(entry.inode), arrival.at),
-                    Naming::Makes(name) => state.nodes.name(name, Some(entry.inode), runtime::now()),
+                    Naming::Makes(name) => {
+                        state.long_ttls.remove(&name);
+                        state.nodes.name(name, Some(entry.inode), runtime::now())
+                    }
                     _ => None,
                 };
+                cache.send_barriers(state);
             }
             (Ok(Answer::Attr { attr, ttl }), _) => {
                 let mut state = cache.state.write();
@@ -598,9 +648,11 @@ impl Call<'_> {
                 cache.state.write().nodes.miss(name, arrival.at);
             }
             (Ok(_), Naming::Removes(name)) => {
-                let nodes = &mut cache.state.write().nodes;
-                nodes.end(&name);
-                nodes.name(name, None, runtime::now());
+                let mut state = cache.state.write();
+                state.long_ttls.remove(&name);
+                state.nodes.end(&name);
+                state.nodes.name(name, None, runtime::now());
+                cache.send_barriers(state);
             }
             (Ok(_), Naming::Renames { names, exchanges }) => {
                 if !exchanges {

@@ -375,7 +375,12 @@ impl Nodes {
 
     /// True if neither the node `id` nor that of the request has a second node.
     fn are_single(&self, request: Arrival, id: u64) -> bool {
-        !self.has_second_nodes || [id, request.node].iter().all(|id| self.all_of(*id).nth(1).is_none())
+        self.is_single(id) && self.is_single(request.node)
+    }
+
+    /// True if the inode of a node has no other node.
+    pub(super) fn is_single(&self, id: u64) -> bool {
+        !self.has_second_nodes || self.all_of(id).nth(1).is_none()
     }
 
     /// The node `id`, if its last answer had the same attributes.
@@ -449,6 +454,11 @@ impl Nodes {
             self.names.insert(name, (id, Mutex::new(at)));
         }
         before
+    }
+
+    /// The directory in which the kernel has a directory.
+    pub(super) fn parent(&self, id: u64) -> Option<u64> {
+        self.nodes.get(&key(id))?.parent
     }
 
     /// The newest name of the inode with this number.

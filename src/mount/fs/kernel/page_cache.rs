@@ -11,15 +11,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use super::{Arrival, KernelCache};
+use super::KernelCache;
 use crate::client::Client;
+use crate::fs::Common;
 use crate::fs::convert::flag;
 use crate::fs::fence::Fence;
 use crate::fs::open_files::{OpenFile, OpenInodes};
-use crate::fs::{Common, TTL};
-use crate::fuse::{Answer, Entry, Notifier};
+use crate::fuse::Notifier;
 use crate::runtime::{self, Instant};
-use crate::types::{Attr, FileKind, InodeId, ROOT_INODE, Timestamp, Version};
+use crate::types::{Attr, InodeId, Timestamp, Version};
 
 /// A file is at rest this many nanoseconds after its last write. A cached read beside an append or a
 /// truncation may return zeros, so files that change are read directly.
@@ -48,7 +48,6 @@ pub(in crate::fs) struct PageCache {
     /// True with `-o pagecache` for the whole filesystem.
     is_everywhere: AtomicBool,
     last_drops: Mutex<BTreeMap<InodeId, LastDrop>>,
-    maps_users: bool,
     client: Client,
     notifier: Notifier,
     kernel: Arc<KernelCache>,
@@ -61,7 +60,6 @@ impl PageCache {
         Self {
             is_everywhere: AtomicBool::default(),
             last_drops: Mutex::default(),
-            maps_users: common.maps_users,
             client: common.client.clone(),
             notifier: common.notifier.clone(),
             kernel: common.kernel.clone(),
@@ -84,48 +82,6 @@ impl PageCache {
     /// True if the option covers the file, no opener has written to it, and its reads need no fence.
     pub(in crate::fs) fn is_only_read(&self, inode: InodeId) -> bool {
         self.is_on() && self.inodes.written(inode).is_none() && !self.fence.may_be_fenced(&self.client, inode)
-    }
-
-    /// Gives the long TTL to the only name of a leased file at rest.
-    pub(in crate::fs) fn prolong(&self, arrival: Arrival, entry: &mut Entry) {
-        let inode = self.kernel.inode(entry.inode);
-        if self.is_on()
-            && !self.maps_users
-            && (entry.attr.kind, entry.attr.nlink) == (FileKind::File, 1)
-            && is_at_rest(entry.attr.ctime)
-            && self.inodes.get(inode).is_none()
-            && self.client.has_lease(Some(inode))
-        {
-            self.kernel.prolong(arrival, entry);
-        }
-    }
-
-    /// Call this before an answer is noted. If it has the attributes of a directory, returns when the kernel
-    /// has no wrong name with the long TTL there.
-    pub(super) async fn await_long_ttls(&self, node: u64, answer: &mut Answer) {
-        let kernel = &self.kernel;
-        let client = &self.client;
-        let Some(last) = kernel.long_ttl_until() else { return };
-        match answer {
-            Answer::Attr { attr, ttl } if attr.kind == FileKind::Dir => {
-                // The answer about an owned directory has renewed no lease.
-                let hears = self.renew_leases(last).await;
-                if let Some(until) = if hears { kernel.outdated_until(node) } else { Some(last) } {
-                    *ttl = TTL;
-                    runtime::sleep_until(until).await;
-                }
-            }
-            Answer::Entry(entry) if !client.has_lease(None) => entry.attr_ttl = TTL,
-            _ => {}
-        }
-    }
-
-    /// Renews the leases if they have run out, which also delivers missed recalls. True if they hold now.
-    pub(in crate::fs) async fn renew_leases(&self, deadline: Instant) -> bool {
-        let client = &self.client;
-        // The root is never owned.
-        let ask = || Box::pin(runtime::timeout_at(deadline, client.getattr(ROOT_INODE)));
-        client.has_lease(None) || (ask().await.is_ok() && client.has_lease(None))
     }
 
     /// False if an open never reads through the kernel's pages, whatever the state of the file. `client` has

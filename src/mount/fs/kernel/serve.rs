@@ -3,22 +3,25 @@
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::attr_requests::AttrRequests;
 use super::by_handle::FileServers;
+use super::long_names::{LongNames, Subject};
 use super::mapped::Mappings;
+use super::moved_dirs::MovedDirs;
+use super::name_gate::NameGate;
 use super::owner_cache::OwnerCache;
-use super::page_cache::PageCache;
 use super::pinned_reads::{PinnedReads, ReadRequest};
 use super::refused_lookups::RefusedLookups;
 use super::search_rights::SearchRights;
-use super::{Arrival, KernelCache, by_handle, lost_pages};
+use super::{Arrival, Call, KernelCache, by_handle, lost_pages};
 use crate::client::{Client, File};
 use crate::fs::Common;
 use crate::fs::kernel_inode::{KernelInode, Write};
 use crate::fs::open_files::writer::Writer;
 use crate::fs::open_files::{Handles, OpenFile, OpenInodes};
-use crate::fuse::{Answer, Entry, Errno, Notifier, Op, Request};
+use crate::fuse::{Answer, Attr, Entry, Errno, Notifier, Op, Request};
 use crate::types::{FileKind, InodeId};
 
 /// Tells each workaround of the requests that concern it, in the right order.
@@ -34,7 +37,9 @@ pub(in crate::fs) struct Workarounds {
     files: Arc<Handles<OpenFile>>,
     writer: Arc<Writer>,
     mappings: Arc<Mappings>,
-    page_cache: Arc<PageCache>,
+    pub(in crate::fs) long_names: Arc<LongNames>,
+    pub(in crate::fs) name_gate: Arc<NameGate>,
+    pub(in crate::fs) moved_dirs: MovedDirs,
     pinned_reads: Arc<PinnedReads>,
     owner_cache: Arc<OwnerCache>,
     search_rights: Arc<SearchRights>,
@@ -45,7 +50,6 @@ impl Workarounds {
         common: &Common,
         writer: &Arc<Writer>,
         mappings: &Arc<Mappings>,
-        page_cache: &Arc<PageCache>,
         pinned_reads: &Arc<PinnedReads>,
         owner_cache: &Arc<OwnerCache>,
         search_rights: &Arc<SearchRights>,
@@ -61,7 +65,9 @@ impl Workarounds {
             files: common.files.clone(),
             writer: writer.clone(),
             mappings: mappings.clone(),
-            page_cache: page_cache.clone(),
+            long_names: Arc::new(LongNames::new(common)),
+            name_gate: Arc::new(NameGate::new(common)),
+            moved_dirs: MovedDirs::new(common),
             pinned_reads: pinned_reads.clone(),
             owner_cache: owner_cache.clone(),
             search_rights: search_rights.clone(),
@@ -94,7 +100,12 @@ impl Workarounds {
             _ => None,
         };
         let closing = self.search_rights.closing_dirs(&request);
-        let call = self.kernel.begin(&request);
+        let subject = Subject::of(&request);
+        let creates = matches!(request.op, Op::Create { .. });
+        if !dirs.is_empty() || matches!(subject, Subject::Open | Subject::Change) {
+            self.name_gate.call_ends(thread);
+        }
+        let mut call = self.kernel.begin(&request);
         call.pass_outdated().await;
         let arrival = call.arrival;
         let node = request.inode;
@@ -122,15 +133,19 @@ impl Workarounds {
         {
             kernel.attrs_answered(attr.size, arrival.at);
         }
-        if self.page_cache.is_on()
-            && let Ok(answer) = &mut answer
+        if let (Subject::Attrs, Ok(Answer::Attr { attr, ttl })) = (&subject, &mut answer)
+            && attr.kind == FileKind::Dir
+            && let Err(error) = self.pass_dir(&mut call, attr, ttl).await
         {
-            self.page_cache.await_long_ttls(node, answer).await;
+            answer = Err(error);
         }
+        if creates && matches!(answer, Err(Errno::STALE)) {
+            // The kernel repeats this call too (`create_race`), so no gate may restart it again.
+            answer = Err(self.name_gate.restart(node, thread, None));
+        }
+        self.long_names.note_request(&subject);
         call.end(&mut answer);
-        if let Ok(Answer::Entry(entry)) = &mut answer {
-            self.page_cache.prolong(arrival, entry);
-        }
+        self.long_names.prolong(arrival, subject, &mut answer);
         self.forget_dirs(dirs);
         if let (Ok(answer), Some(refused)) = (&mut answer, &self.refused_lookups) {
             refused.withhold_ttl(node, answer);
@@ -139,6 +154,18 @@ impl Workarounds {
             (Err(Errno::ACCESS), Some((refused, name))) => Box::pin(refused.answer(arrival, &name)).await,
             (answer, _) => answer,
         }
+    }
+
+    /// Returns when a walk may go on from a directory: the kernel has its parent and its names right.
+    async fn pass_dir(&self, call: &mut Call<'_>, attr: &Attr, ttl: &mut Duration) -> Result<(), Errno> {
+        if self.moved_dirs.may_have_moved(call.arrival, attr) {
+            *ttl = Duration::ZERO;
+            Box::pin(self.moved_dirs.await_move(call.arrival)).await;
+        }
+        if self.name_gate.is_open(call.arrival.node) {
+            return Ok(());
+        }
+        Box::pin(self.name_gate.pass(call, ttl)).await
     }
 
     /// Voids answers with old attributes of `dirs`, whose names have changed, if any may be on their way.

@@ -123,10 +123,10 @@ async fn the_name_of_an_orphan_is_dropped_only_while_its_directory_is_quiet() {
         cache.named(&(Request::ROOT, Arc::from(&b"removed"[..]))).is_some()
     };
     let call = cache.begin(&request(8, Request::ROOT, Op::Getattr { handle: None }));
-    cache.busy_dirs.reset();
+    runtime::sleep(QUIET).await;
     assert!(is_kept(), "a request is running");
     drop(call);
     assert!(is_kept(), "its caller may still have the lock");
-    cache.busy_dirs.reset();
+    runtime::sleep(QUIET).await;
     assert!(!is_kept());
 }

@@ -268,7 +268,9 @@ impl<'c> Resender<'c> {
 
     /// Sends an update past the log. `None` if the namespace refuses it.
     async fn update(&self, cred: &Cred, update: Update) -> Result<Option<UpdateReply>, ClientError> {
-        match Box::pin(self.updates.send_for_sure(&self.session, cred, update)).await {
+        let sent = Box::pin(self.updates.send_for_sure(&self.session, cred, update)).await;
+        self.updates.records.changed_behind_kernel();
+        match sent {
             // The update is deferred, and the next round sends it again.
             Ok(UpdateReply::RoomIsReserved) => Err(FsError::TooManyInFlight.into()),
             Err(error) if error.fs().is_some() && !passes(&error) => Ok(None),
