@@ -46,8 +46,8 @@ async fn name_other_programs(operator: &mut Operator, status: &ClusterStatus) {
     let list = String::from_iter(lines.iter().map(|line| format!("  {}\n", text::shown(line.as_bytes()))));
     text::note(&format!(
         "pohmelfs: these run another program than {VERSION}. A metadata server keeps the cluster at a level that \
-         it knows. Data servers and clients go on at a higher one, but a mount writes through until it is \
-         upgraded:\n{list}"
+         it knows. Data servers and clients go on at a higher one, but a mount gets no new delegation until it \
+         is upgraded:\n{list}"
     ));
 }
 

@@ -113,7 +113,7 @@ pub(super) fn levels_of(active: u16, meta: &[MetaNodeStatus]) -> (Option<u16>, O
         let names = Vec::from_iter(older.iter().map(|line| line.name.as_str()));
         Finding::new(
             HealthCode::UpgradeUnfinished,
-            format!("{} run an older program", names.join(", ")),
+            format!("an older program runs on {}", names.join(", ")),
             format!(
                 "the cluster works at format level {active} until they are upgraded too and `pohmelfs \
                      cluster upgrade` has raised it"

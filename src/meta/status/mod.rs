@@ -534,6 +534,12 @@ impl MetaStatusSource {
         let risks = self.judge_policies(&mut findings, &mut status, &map, &seen);
         status.sites = sites.map(|sites| sites::add(&mut findings, &status, sites, view, risks.as_ref()));
         hosts::add(&mut findings, &status, &maintenance, runtime::wall_clock());
+        if findings.iter().any(|finding| finding.code() == HealthCode::UpgradeNeeded) {
+            // No background job runs during a migration, so advice to wait for one would mislead.
+            findings.retain(|finding| {
+                !matches!(finding.code(), HealthCode::DataServerCatchingUp | HealthCode::RedundancyExhausted)
+            });
+        }
         status.with_findings(findings)
     }
 
