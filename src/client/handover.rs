@@ -88,6 +88,14 @@ pub struct Inherited {
     reservations: (u64, BTreeSet<u64>),
     _holds_all: Making,
     _writes_all: Creating,
+    client: Client,
+}
+
+impl Drop for Inherited {
+    fn drop(&mut self) {
+        // The cluster may recall claims of the other client. Those that no file has taken over end at once.
+        self.client.core.claims.listen();
+    }
 }
 
 #[macros::internal]
@@ -150,6 +158,7 @@ impl Client {
         Ok(Inherited {
             _holds_all: session.making(),
             _writes_all: writes_all,
+            client: self.clone(),
             session,
             reservations: handed.reservations,
         })
@@ -170,8 +179,6 @@ impl Client {
     pub async fn resume(&self, inherited: &Inherited) {
         self.core.connection.adopt(inherited.session.clone()).await;
         self.core.reservations.inherit(&inherited.reservations);
-        // The cluster may recall claims of the other client. Their writes are published, so they end at once.
-        self.core.claims.listen();
         // The cluster still lists the process and the release of the other client.
         self.core.connection.has_resumed.notify_one();
     }

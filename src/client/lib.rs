@@ -80,6 +80,7 @@ pub use self::coherence::delegations::WriteBackUse;
 pub use self::coherence::leases::RecordUse;
 pub use self::coherence::leases::kernel::Kernel;
 pub use self::coherence::leases::kernel_ttl::SLACK;
+pub use self::coherence::leases::leased_pages::{LeasedPages, PageDropping};
 pub use self::coherence::updates::pending::on_behalf;
 pub use self::connection::limits::exempt as exempt_from_limit;
 pub use self::consumer::Consumer;
@@ -90,6 +91,8 @@ pub use self::file::cursor::FileCursor;
 pub use self::file::extents::{ExtentLocation, Located, Replica};
 pub use self::file::objects::{Draft, FileSurvey};
 pub use self::file::overlay::Overlay;
+pub use self::file::page_claims::{PageGrant, Pages};
+pub use self::file::page_ranges::WholePages;
 pub use self::file::put::PutOptions;
 pub use self::file::reader::Reader;
 pub use self::file::replace::Replaced;
@@ -404,6 +407,20 @@ impl Client {
     #[macros::internal]
     pub fn attach_kernel(&self, kernel: Arc<dyn Kernel>) {
         self.core.records.attach_kernel(kernel);
+    }
+
+    /// Attaches the pages that a kernel keeps under this client's leases.
+    #[macros::internal]
+    pub fn attach_pages(&self, pages: std::sync::Weak<dyn LeasedPages>) {
+        self.core.records.attach_pages(pages);
+    }
+
+    /// Has the leases prolonged as if they were used. False if they have ended.
+    #[must_use]
+    #[macros::internal]
+    pub fn keep_leases(&self) -> bool {
+        self.core.records.count_reuse();
+        self.core.records.are_leased_for(Duration::ZERO)
     }
 
     /// True if, for the next `span`, no other client changes an inode in the kernel without a recall.

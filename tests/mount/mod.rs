@@ -13,6 +13,7 @@ mod bound_keys;
 mod caches;
 mod callers;
 mod capabilities;
+mod coherent_pages;
 mod consumers;
 mod copies;
 mod crash;

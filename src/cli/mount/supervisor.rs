@@ -5,10 +5,11 @@
 //! Holds: the supervisor has no descriptor of the device, so calls fail after a crash instead of hanging. It
 //! never mounts a directory that somebody has unmounted.
 
+use std::convert::Infallible;
 use std::io::{self, BufRead, BufReader};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, parent_id};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
@@ -82,6 +83,7 @@ pub(super) async fn run(launch: &Launch, served: &Served) -> Result<ExitCode, Fa
         biased;
         last = last_report(&link) => last,
         never = submounts.follow() => match never {},
+        never = free_dying_program(served) => match never {},
     };
     let Some(last) = last else { return Ok(ExitCode::SUCCESS) };
     submounts.look(true).await;
@@ -112,6 +114,20 @@ pub(super) async fn run(launch: &Launch, served: &Served) -> Result<ExitCode, Fa
         // Some directories are still dead. Let go of what the others had.
         submounts.look(true).await;
         pause = PAUSE.after(pause);
+    }
+}
+
+/// A notification may wait in the kernel for the answer to a request. If the program is killed then, that
+/// thread keeps the device open, and nobody answers. Only an abort ends its wait.
+async fn free_dying_program(served: &Served) -> Infallible {
+    let status = format!("/proc/{}/status", parent_id());
+    let is_dying = || std::fs::read_to_string(&status).is_ok_and(|text| text.contains("\nState:\tZ"));
+    loop {
+        let was_dying = is_dying();
+        runtime::sleep(REPORT_PERIOD).await;
+        if was_dying && is_dying() {
+            served.abort();
+        }
     }
 }
 

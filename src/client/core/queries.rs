@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::Core;
 use crate::ClientError;
 use crate::coherence::claims::delegation_recalls::DelegationRecalls;
-use crate::coherence::claims::exchange;
+use crate::coherence::claims::{self, exchange};
 use crate::coherence::leases::{Asked, Local};
 use crate::connection::metadata::majority_read::FreshAnswer;
 use crate::net::Lane;
@@ -81,7 +81,7 @@ impl Core {
             answer
                 .claims
                 .retain(|claim| !self.connection.is_own(claim.session) && recalled.insert(claim.inode));
-            if answer.claims.is_empty() {
+            if answer.claims.is_empty() || claims::are_recalls_off() {
                 break;
             }
             let deadline = self.connection.prolong(deadline);

@@ -12,7 +12,7 @@ use crate::ClientError;
 use crate::blocks::upload::BlockIds;
 use crate::core::inline_writes::{STREAM_BLOCK_MIN, WriteRoute};
 use crate::runtime::Task;
-use crate::types::{Attr, Cred, Extent, ExtentSource, FsError, INLINE_LEN_MAX, Update};
+use crate::types::{Attr, Cred, Extent, ExtentSource, FsError, INLINE_LEN_MAX, RangeClaim, Update};
 
 impl File {
     /// Writes `data` at the end of the file, wherever the end is when the write takes effect: simultaneous
@@ -32,7 +32,7 @@ impl File {
     #[macros::boxed]
     pub async fn append_as(&self, cred: &Cred, data: Bytes) -> Result<u64, ClientError> {
         self.core().connection.bill_write(data.len()).await;
-        let mut state = self.0.state.lock().await;
+        let mut state = self.state_for(&RangeClaim::WHOLE).await?;
         self.writable(&mut state).await?;
         self.flush_locked(&mut state).await?;
         let len = data.len() as u64;

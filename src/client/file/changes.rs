@@ -4,7 +4,8 @@
 //! room may be passed, by a change that gives the same contents in either order.
 
 use crate::types::{
-    Attr, Cred, FallocateMode, FsError, RangeChange, SetAttr, SetAttrs, SetTime, Update, UpdateReply,
+    Attr, Cred, FallocateMode, FsError, RangeChange, RangeClaim, SetAttr, SetAttrs, SetTime, Update,
+    UpdateReply,
 };
 
 use super::by_inode::SeekFor;
@@ -84,7 +85,7 @@ impl File {
     pub async fn change_as(&self, cred: &Cred, update: Update) -> Result<Attr, ClientError> {
         // The update is charged when it is sent. Like a write, it first waits for earlier charges.
         self.core().connection.bill_write(0).await;
-        let mut state = self.0.state.lock().await;
+        let mut state = self.state_for(&RangeClaim::WHOLE).await?;
         let cut_to = match &update {
             Update::SetAttrs(SetAttrs { set: SetAttr { size, .. }, .. }) => *size,
             _ => None,
@@ -117,7 +118,7 @@ impl File {
     /// Flushes, then sends an update of this file with the rights of `cred`, in order with all other updates
     /// of the file.
     pub(crate) async fn send_as(&self, cred: &Cred, update: Update) -> Result<UpdateReply, ClientError> {
-        let mut state = self.0.state.lock().await;
+        let mut state = self.state_for(&RangeClaim::WHOLE).await?;
         self.flush_locked(&mut state).await?;
         state.writer = Some(cred.clone());
         let reply = self.send_alive(&mut state, update).await;

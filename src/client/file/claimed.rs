@@ -87,14 +87,14 @@ impl File {
     pub async fn write_coherently(&self, cred: &Cred, offset: u64, data: Bytes) -> Result<(), ClientError> {
         self.core().connection.bill_write(data.len()).await;
         self.wait_while_session_is_in_doubt().await;
-        let mut state = self.0.state.lock().await;
+        let range = offset..offset.saturating_add(data.len() as u64);
+        let mut state = self.state_for(&range).await?;
         let is_small =
             (1..=INLINE_LEN_MAX).contains(&data.len()) && offset <= SIZE_MAX - INLINE_LEN_MAX as u64;
         let is_idle = state.claim.is_none() && state.is_published() && state.outstanding.is_empty();
         if is_small && is_idle && state.unclaimed_writes > 0 {
             return Box::pin(self.write_unclaimed(&mut state, cred, offset, data)).await;
         }
-        let range = offset..offset.saturating_add(data.len() as u64);
         state.may_grow_to(range.end);
         if !state.has_live_claim() || !self.reserve(&state, &range) {
             Box::pin(self.claim(&mut state, &range)).await?;
@@ -213,7 +213,8 @@ impl File {
         let number = claim.number;
         let whole = Update::Claim { inode, number };
         let deadline = core.deadline();
-        let begin = |range: &Range<u64>| RangeClaim::Begin { number, range: range.clone(), or_whole: true };
+        let or_whole = !self.0.pages.lock().is_contended();
+        let begin = |range: &Range<u64>| RangeClaim::Begin { number, range: range.clone(), or_whole };
         let reply = loop {
             let instead = range.map(|range| Update::ClaimRanges(inode, begin(range)));
             match core.log_or_send(&session, self.cred(), whole.clone(), instead, deadline).await {
@@ -242,11 +243,12 @@ impl File {
         if !state.is_published() {
             self.core().claims.note_unstored(self.inode(), Arc::<Inner>::downgrade(&self.0));
         }
-        state.claim.take()
+        state.claim.take().inspect(|claim| self.0.pages.lock().forget_claim(claim.number))
     }
 
     /// Carries out a recall. Other writers get the rest of the file before a long upload has ended.
     async fn give_back_claim(self, number: u64) {
+        self.0.pages.lock().note_recall(number);
         let mut ending = pin!(self.end_claim(number));
         // The second branch changes nothing before it returns.
         let kept = tokio::select! {
@@ -257,14 +259,20 @@ impl File {
         futures::join!(ending, Box::pin(self.narrow(number, kept)));
     }
 
-    async fn end_claim(&self, number: u64) {
+    pub(super) async fn end_claim(&self, number: u64) {
+        let mut revoked = None;
         let mut state = loop {
             let state = self.0.state.lock().await;
             let Some(claim) = state.claim.as_ref().filter(|claim| claim.number == number) else {
                 drop(state);
                 return Box::pin(self.end_yielded_claim(number)).await;
             };
-            if claim.began.elapsed() >= TURN || claim.written.elapsed() >= BUSY_GAP {
+            if self.0.pages.lock().has_claim(number) {
+                drop((state, revoked));
+                revoked = Box::pin(self.revoke_pages(number)).await;
+                continue;
+            }
+            if revoked.is_some() || claim.began.elapsed() >= TURN || claim.written.elapsed() >= BUSY_GAP {
                 break state;
             }
             drop(state);
@@ -306,7 +314,8 @@ impl Claimant for Inner {
         let file = File(self, None, None);
         Box::pin(async move {
             let last_loss = file.last_loss();
-            file.flush().await.is_ok() && file.last_loss() == last_loss
+            let has_pages = file.write_pages_back().await;
+            file.flush().await.is_ok() && has_pages && file.last_loss() == last_loss
         })
     }
 
@@ -314,7 +323,10 @@ impl Claimant for Inner {
         if let Ok(mut state) = self.state.try_lock()
             && state.is_published()
         {
-            state.claim.take_if(|claim| claim.written.elapsed() >= IDLE_MIN);
+            let pages = self.pages.lock();
+            state
+                .claim
+                .take_if(|claim| claim.written.elapsed() >= IDLE_MIN && !pages.has_claim(claim.number));
             state.yielded.own = None;
         }
     }

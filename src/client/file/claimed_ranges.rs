@@ -49,6 +49,11 @@ impl ClaimedRanges {
         self.claimed.contains(&RangeClaim::WHOLE)
     }
 
+    /// The claimed range that has all of `range`.
+    pub(super) fn around(&self, range: &Range<u64>) -> Option<Range<u64>> {
+        self.claimed.iter().find(|own| own.start <= range.start && range.end <= own.end).cloned()
+    }
+
     /// Notes that all earlier writes are published.
     pub(super) fn forget_used(&mut self) {
         self.used.clear();
@@ -56,7 +61,7 @@ impl ClaimedRanges {
 
     /// True if the claim covers `range`. It then goes on doing so until [`ClaimedRanges::forget_used`].
     pub(super) fn reserve(&mut self, range: &Range<u64>) -> bool {
-        let covers = self.claimed.iter().any(|own| own.start <= range.start && range.end <= own.end);
+        let covers = self.around(range).is_some();
         if covers && !range.is_empty() {
             self.note_used(range);
         }

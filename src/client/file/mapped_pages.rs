@@ -4,8 +4,8 @@
 //! dirty bytes, where reads find them and flushes try again, as far as the memory allows (decision 0097).
 //!
 //! The kernel writes a page back within the size that it last saw, and another client may have truncated the
-//! file since. Holds: such pages never make the file longer. Their claim covers the whole file until they are
-//! published: under a claim on ranges, a query of the size would recall that claim, and so wait for itself.
+//! file since. Holds: such pages never make the file longer. Nobody truncates a file under any claim, so the
+//! published size is enough to know. A recall of the other claims would wait for this file's own.
 
 use std::time::Duration;
 
@@ -14,8 +14,9 @@ use bytes::Bytes;
 use super::File;
 use super::overlay::Obstacle;
 use super::unpublished::FileState;
+use crate::coherence::claims::without_recalls;
 use crate::types::limits::Cost;
-use crate::types::{Cred, FsError, RangeClaim};
+use crate::types::{Attr, Cred, FsError, RangeClaim};
 use crate::{ClientError, fencing, runtime};
 
 /// A file may keep this many bytes although others have filled the buffers. The index of an SQLite WAL of
@@ -51,10 +52,14 @@ impl File {
         // The kernel also writes pages back for a recall or an unlock, so they must not wait.
         self.core().connection.charge(Cost::of_bytes(data.len()));
         let mut state = self.0.state.lock().await;
-        self.end_range_claim_outside(&mut state, &RangeClaim::WHOLE).await;
+        let range = offset..offset.saturating_add(data.len() as u64);
+        // Pages without a claim of their own need the whole file, to see whether anybody has changed it.
+        let is_covered = self.claim_of_pages(&state).is_some() && self.reserve(&state, &range);
+        let needed = if is_covered { range } else { RangeClaim::WHOLE };
+        self.end_range_claim_outside(&mut state, &needed).await;
         let admission = Box::pin(self.admit_pages(&mut state, offset, data.len(), patience)).await?;
-        // No recall may narrow the claim from here on.
-        self.reserve(&state, &RangeClaim::WHOLE);
+        // No recall may take these bytes from the claim from here on.
+        self.reserve(&state, &needed);
         let own_end = state.end_without_pages.unwrap_or_else(|| state.end());
         if let Some(admission) = admission {
             let len = admission.size.max(own_end).saturating_sub(offset);
@@ -87,17 +92,28 @@ impl File {
         let asking = async {
             // Under the claim, nobody else truncates the file.
             self.claim(state, &(offset..offset)).await?;
-            let size = self.0.client.getattr(self.inode()).await?.size;
+            let Attr { size, version, .. } = self.published_attr(state).await?;
+            if state.claim.as_ref().is_some_and(|claim| !self.are_pages_current(claim.number, version)) {
+                return Ok(None);
+            }
             self.writable(state).await?;
-            Ok::<_, ClientError>(Admission { size, is_charged: self.charge(state, len).await? })
+            Ok::<_, ClientError>(Some(Admission { size, is_charged: self.charge(state, len).await? }))
         };
         match runtime::timeout(patience, asking).await {
-            Ok(Ok(admission)) => Ok(Some(admission)),
+            Ok(Ok(Some(admission))) => Ok(Some(admission)),
+            Ok(Ok(None)) => {
+                let reason = "another client has changed the file since the mapped pages lost their claim";
+                Err(std::io::Error::other(reason).into())
+            }
             // The mount was cut off during the sealing. Kept bytes would hide those of the version.
             Ok(Err(error)) if error.is_sealed() => Err(error),
             // The next flush meets the same obstacle, and reports it.
             Ok(Err(_)) | Err(_) => Ok(None),
         }
+    }
+
+    async fn published_attr(&self, state: &FileState) -> Result<Attr, ClientError> {
+        without_recalls(state.has_live_claim(), self.0.client.getattr(self.inode())).await
     }
 
     /// Buffers pages like any write, or else keeps them without an upload.
@@ -176,7 +192,7 @@ impl File {
     /// Drops the unpublished pages behind the end of the file.
     pub(super) async fn cut_pages(&self, state: &mut FileState) -> Result<(), ClientError> {
         let Some(own_end) = state.end_without_pages.filter(|end| *end < state.end()) else { return Ok(()) };
-        let size = match self.0.client.getattr(self.inode()).await {
+        let size = match self.published_attr(state).await {
             // The publish finds that out too, and reports it.
             Err(error) if error.fs() == Some(FsError::Stale) => return Ok(()),
             other => other?.size.max(own_end),

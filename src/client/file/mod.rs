@@ -41,6 +41,8 @@ mod memory_limit;
 pub(super) mod objects;
 pub(super) mod overlay;
 mod own_changes;
+pub(super) mod page_claims;
+pub(super) mod page_ranges;
 mod peek;
 pub(super) mod put;
 mod quota_charge;
@@ -83,6 +85,7 @@ use self::claimed_ranges::ClaimedRanges;
 pub use self::lost_writes::Told;
 use self::overlay::Overlay;
 use self::own_changes::OwnChanges;
+use self::page_claims::PageState;
 use self::unpublished::FileState;
 
 /// Largest size of a file.
@@ -121,6 +124,7 @@ struct Inner {
     overlay: Lock<Overlay>,
     /// The ranges of the latest claim.
     claimed_ranges: Lock<ClaimedRanges>,
+    pages: Lock<PageState>,
     /// How often locks on the file were lost, and the last session that lost some.
     lost_locks: Lock<Option<(u64, crate::types::SessionId)>>,
     /// See [`File::take_discarded_pages`].
@@ -227,6 +231,7 @@ impl Client {
             state: Mutex::new(state),
             overlay: Lock::new(Overlay::default()),
             claimed_ranges: Lock::new(ClaimedRanges::new(0, RangeClaim::WHOLE)),
+            pages: Lock::default(),
             lost_locks: Lock::default(),
             discarded_pages: Lock::default(),
             sync_mark: self.sync_mark(),
@@ -432,9 +437,10 @@ impl File {
     #[macros::boxed]
     pub async fn write_at_as(&self, cred: &Cred, offset: u64, data: Bytes) -> Result<(), ClientError> {
         self.core().connection.bill_write(data.len()).await;
-        let mut state = self.0.state.lock().await;
-        state.may_grow_to(offset.saturating_add(data.len() as u64));
-        self.end_range_claim_outside(&mut state, &(offset..offset.saturating_add(data.len() as u64))).await;
+        let range = offset..offset.saturating_add(data.len() as u64);
+        let mut state = self.state_for(&range).await?;
+        state.may_grow_to(range.end);
+        self.end_range_claim_outside(&mut state, &range).await;
         self.write_locked(&mut state, cred, offset, data).await
     }
 

@@ -89,6 +89,7 @@ impl File {
             if is_worth
                 && is_over
                 && claimed.number == number
+                && !self.0.pages.lock().has_claim(number)
                 && let Some(ranges) = claimed.narrow()
             {
                 return ranges;

@@ -55,6 +55,8 @@ struct Progress {
     reads: Drain,
     /// See `Transfers::horizon`. It is unknown until the reader has had to wait for long.
     horizon: Option<Duration>,
+    /// True if the reader has a cache of its own.
+    has_cache: bool,
 }
 
 impl Progress {
@@ -86,6 +88,11 @@ impl ReadAhead {
     pub(crate) fn begin(&self) -> Reading<'_> {
         self.progress.lock().reads.add(1, runtime::now());
         Reading(&self.progress)
+    }
+
+    /// Notes that the reader keeps what it reads, so that the client's cache need not.
+    pub(super) fn keep_only_repeated(&self) {
+        self.progress.lock().has_cache = true;
     }
 
     /// Drops what was fetched, if the reader is idle.
@@ -153,7 +160,8 @@ impl ReadAhead {
             pieces.filter_map(|piece| Some((piece.part()?, piece))).unzip();
 
         let is_scan = pieces.first().is_some_and(|piece| piece.offset - request.began >= SCAN_AFTER);
-        let keep = if is_scan && self.keep == Keep::Always { Keep::IfRepeated } else { self.keep };
+        let is_read_once = is_scan || self.progress.lock().has_cache;
+        let keep = if is_read_once && self.keep == Keep::Always { Keep::IfRepeated } else { self.keep };
         let manner = Manner { unit: PAGE_LEN, keep, urgency: Urgency::Ahead };
         let turn_count = || core.transfers.depth_max().clamp(REQUESTS_AHEAD, Semaphore::MAX_PERMITS);
         let turns = self.turns.get_or_init(|| Semaphore::new(turn_count()).into());

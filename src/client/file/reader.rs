@@ -27,6 +27,7 @@ use super::{LAYER_ROUNDS_MAX, SIZE_MAX};
 use crate::blocks::cached::Manner;
 use crate::blocks::data_servers::Urgency;
 use crate::blocks::sector_cache::Keep;
+use crate::coherence::claims::without_recalls;
 use crate::{ClientError, File};
 
 /// In a file up to this length, random reads fetch whole sectors: a thousand reads bring all of it.
@@ -136,6 +137,18 @@ impl Reader {
             out[at..at + room].copy_from_slice(&bytes[..room]);
         }
         Ok(vec![out.freeze()])
+    }
+
+    /// As [`Reader::read`], for pages that a kernel keeps. If they have a claim on ranges, the claims of
+    /// other clients stay.
+    ///
+    /// # Errors
+    /// Those of [`Reader::read`].
+    #[macros::boxed]
+    #[macros::internal]
+    pub async fn read_pages(&self, offset: u64, len: u64) -> Result<Vec<Bytes>, ClientError> {
+        self.ahead.keep_only_repeated();
+        without_recalls(self.file.has_partial_page_claim(), self.read(offset, len)).await
     }
 
     /// The published bytes of `offset..end`, and the size of the file. The extents of the range are fetched

@@ -144,14 +144,13 @@ impl AccessTimes {
         }
     }
 
-    /// Notes a read of the inode that has these attributes.
-    pub(super) fn note_read(&self, attr: &Attr) {
+    /// Notes a read of the inode that has these attributes. True if that sets its access time.
+    pub(super) fn note_read(&self, attr: &Attr) -> bool {
         let pending = &self.pending;
-        if self.keeps_access_time(attr.kind)
-            && let Some(at) = after_read(attr, pending.of(attr), runtime::wall_clock())
-        {
-            pending.note(attr, at);
-        }
+        self.keeps_access_time(attr.kind)
+            && after_read(attr, pending.of(attr), runtime::wall_clock())
+                .map(|at| pending.note(attr, at))
+                .is_some()
     }
 
     /// Notes a read of a directory or a symlink. An error in fetching the attributes is ignored: the read

@@ -1,9 +1,12 @@
 //! Operations on attributes: stat, chmod, chown, utimens, truncate, access, extended attributes.
 
+use std::time::Duration;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::convert::{ACCESS_LIST, DEFAULT_LIST, errno};
 use super::kernel_inode::Owner;
+use super::open_files::OpenFile;
 use super::{MountFs, TTL, caller};
 use crate::client::{ClientError, File, SHORTEN_MIN};
 use crate::fuse::{Answer, Caller, Errno, SetAttr as KernelSet, XattrMode as KernelMode};
@@ -64,22 +67,49 @@ impl MountFs {
         handle: Option<u64>,
     ) -> Result<Answer, Errno> {
         if let Some(open) = handle.and_then(|h| self.shared.files.get(h)).filter(|open| open.is_cached) {
-            open.kernel.page_read();
+            return self.gate(thread, &open).await;
         }
         if self.shared.client.shares_dir(inode)
             && let Some(attr) = Box::pin(self.attr_for_check(thread, inode)).await
         {
             return Ok(self.attr_answer(&attr));
         }
-        self.shared.mappings.unmask(inode).await?;
-        let answer = self.getattr(inode).await?;
-        if let Answer::Attr { attr, .. } = &answer
-            && attr.kind == FileKind::File
-            && self.shared.inodes.written(inode).is_some()
-        {
-            self.shared.inodes.kernel(inode).unwrap_or_default().stat_answered(thread, attr.size).await;
+        let (attr, ttl) = self.current_attr(inode).await?;
+        if attr.kind == FileKind::File {
+            self.shared.mappings.before_stat(&attr).await?;
         }
-        Ok(answer)
+        Ok(self.stat_answer(thread, &attr, ttl).await)
+    }
+
+    /// Answers the request that a cached read sends once the attributes have expired. The read uses the
+    /// kernel's pages and size, so these must be right before the answer.
+    async fn gate(&self, thread: u32, open: &OpenFile) -> Result<Answer, Errno> {
+        let inode = open.file.inode();
+        open.kernel.page_read();
+        let leased = if self.shared.client.has_lease(Some(inode)) {
+            Some(self.current_attr(inode).await?).filter(|(_, ttl)| !ttl.is_zero())
+        } else {
+            None
+        };
+        let (attr, ttl) = match leased {
+            Some(leased) => leased,
+            // A read waits for the slow upload of another mount anyway.
+            None => (open.file.attr().await.map_err(|e| errno(&e))?, TTL),
+        };
+        self.shared.mappings.settle(&open.file, &open.kernel, Some(&attr)).await?;
+        Ok(self.stat_answer(thread, &attr, ttl).await)
+    }
+
+    async fn stat_answer(&self, thread: u32, attr: &Attr, ttl: Duration) -> Answer {
+        // A program may have opened the file meanwhile, so `ttl_of` checks again whether the file is open.
+        let answer = Answer::Attr {
+            ttl: self.shared.entries.ttl_of(attr, ttl),
+            attr: self.shared.entries.attr_out(attr),
+        };
+        if attr.kind == FileKind::File && self.shared.inodes.written(attr.inode).is_some() {
+            self.shared.inodes.kernel(attr.inode).unwrap_or_default().stat_answered(thread, attr.size).await;
+        }
+        answer
     }
 
     /// Attributes with perhaps old times, if the kernel asks only to check the permissions of `thread`.
@@ -88,19 +118,14 @@ impl MountFs {
         self.shared.client.permissions_of(dir).await
     }
 
-    pub(super) async fn getattr(&self, inode: InodeId) -> Result<Answer, Errno> {
+    /// The attributes with this mount's unpublished writes, and how long no other client changes them.
+    pub(super) async fn current_attr(&self, inode: InodeId) -> Result<(Attr, Duration), Errno> {
         if let Some(file) = self.shared.inodes.get(inode)
             && !self.shared.page_cache.is_only_read(inode)
         {
-            // Includes this mount's unpublished writes.
-            return Ok(self.attr_answer(&file.attr_or_peek().await.map_err(|e| errno(&e))?));
+            return Ok((file.attr_or_peek().await.map_err(|e| errno(&e))?, TTL));
         }
-        let (attr, ttl) = self.shared.client.attr_with_ttl(inode).await.map_err(|e| errno(&e))?;
-        // A program may have opened the file meanwhile, so `ttl_of` checks again whether the file is open.
-        Ok(Answer::Attr {
-            ttl: self.shared.entries.ttl_of(&attr, ttl),
-            attr: self.shared.entries.attr_out(&attr),
-        })
+        self.shared.client.attr_with_ttl(inode).await.map_err(|e| errno(&e))
     }
 
     /// Credentials for a change that only the owner of `inode` may make. `gid` is the new group, if the
@@ -162,7 +187,11 @@ impl MountFs {
         set: KernelSet,
     ) -> Result<Answer, Errno> {
         let kernel = self.shared.inodes.kernel(inode);
-        let truncates = set.size.is_some();
+        let _whole = match self.shared.inodes.get(inode).filter(|_| set.size.is_some()) {
+            // The caller's next attempt finds the pages written back.
+            Some(file) => Some(file.claim_all_pages().await.map_err(|e| errno(&e))?.ok_or(Errno::INTR)?),
+            None => None,
+        };
         let opener = set.handle.and_then(|handle| self.shared.files.get(handle));
         let unchanged = match &kernel {
             Some(kernel) => {
@@ -175,10 +204,8 @@ impl MountFs {
             Some(attr) => attr,
             None => self.change_attrs(caller, inode, set).await?,
         };
-        if let Some(kernel) = kernel
-            && let Err(error) = self.shared.mappings.setattr_ended(&kernel, &attr, truncates).await
-        {
-            logs::debug!(inode = inode.0, %error, "cannot drop the pages of a file");
+        if let Some(kernel) = kernel {
+            kernel.setattr_ended(&attr);
         }
         Ok(self.attr_answer(&attr))
     }

@@ -64,7 +64,6 @@ impl Closer {
         let _returning = Returning { locks: &self.locks, handle };
         let open = self.files.get(handle).ok_or(Errno::BADF)?;
         let inode = open.file.inode();
-        self.page_cache.note_close(handle, &open);
         let (owner, close_guard) = self.locks.descriptor_closed(&open, lock_owner).unzip();
         // The kernel interrupts the closes of a process that is being killed. So a close that has writes to
         // publish or locks to give back must continue even if its request is given up.
@@ -133,9 +132,7 @@ impl Closer {
             open.kernel.opener_told(handle);
             self.kernel.closed(inode, &open.kernel);
         }
-        if open.kernel.has_pages() {
-            self.page_cache.note_close(handle, &open);
-        }
+        self.page_cache.note_release(&open);
         let close_guard = open.closes.begin_release(handle);
         let unlocks = self.locks.file_released(&open, handle, flock_owner.is_some());
         if unlocks.is_empty() {

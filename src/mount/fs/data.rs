@@ -2,18 +2,24 @@
 //!
 //! Not here: writes (`open_files/writer`).
 
+use bytes::Bytes;
+
 use super::MountFs;
 use super::convert::{errno, flag};
 use super::kernel::ReadRequest;
 use super::open_files::OpenFile;
 use crate::client::SeekFor;
 use crate::fuse::{Answer, Caller, Errno, Seek};
-use crate::types::{FallocateMode, FsError, RangeChange, Update};
+use crate::types::{Attr, FallocateMode, FsError, RangeChange, Update};
 
 /// Holes are reported in units of this length, as on local filesystems. GNU tar and bsdtar need each part of
 /// a sparse file to end at a multiple of 512 bytes. Otherwise they pad the parts differently and misread each
 /// other's archives.
 pub(super) const HOLE_UNIT: u64 = 4096;
+
+/// How often pages at the end of a file are read again, while the kernel has a larger size: for about a
+/// second, far longer than it takes to learn the right one.
+const REREADS_MAX: usize = 1000;
 
 const KEEP_SIZE: u32 = 1;
 const PUNCH_HOLE: u32 = 2;
@@ -54,32 +60,59 @@ impl MountFs {
         flags: u32,
         fills_pages: bool,
     ) -> Result<Answer, Errno> {
-        let filled = fills_pages.then(|| self.shared.files.get(handle).ok_or(Errno::BADF)).transpose()?;
-        if let Some(open) = &filled {
-            self.shared.workarounds.fill_begun(open, piece, len)?;
+        if !fills_pages {
+            let parts = self.read_parts(handle, piece.offset, len, flags, false).await?;
+            self.shared.pinned_reads.secure(piece, &parts).await?;
+            return Ok(Answer::Data(parts));
         }
-        let answer = self.read(handle, piece.offset, len, flags).await?;
-        match (&answer, filled) {
-            (Answer::Data(parts), None) => self.shared.pinned_reads.secure(piece, parts).await?,
-            (Answer::Data(parts), Some(open)) => {
-                // The first read after an outage may itself discard the pages.
-                self.shared.workarounds.check_fill(&open, piece.offset, len)?;
-                open.kernel.fill_ended(piece.offset, len, parts);
+        let workarounds = &self.shared.workarounds;
+        let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
+        let _filling = open.kernel.fills.filling();
+        workarounds.fill_begun(&open, piece, len).await?;
+        let mut parts = self.read_parts(handle, piece.offset, len, flags, true).await?;
+        for _ in 0..REREADS_MAX {
+            let read_len: u64 = parts.iter().map(|part| part.len() as u64).sum();
+            if read_len == u64::from(len)
+                || self.shared.mappings.may_end_at(&open, piece.offset + read_len).await
+            {
+                break;
             }
-            _ => {}
+            parts = self.read_parts(handle, piece.offset, len, flags, true).await?;
         }
-        Ok(answer)
+        // The first read after an outage may itself discard the pages.
+        workarounds.check_fill(&open, piece.offset, len)?;
+        open.kernel.fill_ended(piece.offset, len, &parts);
+        Ok(Answer::Data(parts))
     }
 
-    pub(super) async fn read(&self, handle: u64, offset: u64, len: u32, flags: u32) -> Result<Answer, Errno> {
+    pub(super) async fn read_parts(
+        &self,
+        handle: u64,
+        offset: u64,
+        len: u32,
+        flags: u32,
+        fills_pages: bool,
+    ) -> Result<Vec<Bytes>, Errno> {
         let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
-        let bytes = open.reader.read(offset, u64::from(len)).await.map_err(|e| errno(&e))?;
+        let read = if fills_pages {
+            open.reader.read_pages(offset, len.into()).await
+        } else {
+            open.reader.read(offset, len.into()).await
+        };
+        let bytes = read.map_err(|e| errno(&e))?;
         if let Some(attr) = open.reader.found()
             && flags & flag::NO_ATIME == 0
         {
             self.shared.access_times.note_read(&attr);
         }
-        Ok(Answer::Data(bytes))
+        Ok(bytes)
+    }
+
+    /// Notes a read after which the kernel does not ask for the access time by itself.
+    pub(super) fn note_unseen_read(&self, attr: &Attr) {
+        if self.shared.access_times.note_read(attr) {
+            self.shared.notifier.barrier(self.shared.kernel.number(attr.inode));
+        }
     }
 
     pub(super) async fn fallocate(
@@ -136,7 +169,7 @@ impl MountFs {
             // The attributes include this mount's unpublished writes. That is the right size, because
             // `clone_range_as` publishes these writes before it copies.
             let source = from.file.attr().await.map_err(|e| errno(&e))?;
-            self.shared.access_times.note_read(&source);
+            self.note_unseen_read(&source);
             let part = len.min(source.size.saturating_sub(from_offset));
             if part == 0 {
                 // Do not pass a length of 0 to the library: there it means "copy up to the end".

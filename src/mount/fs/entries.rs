@@ -101,7 +101,7 @@ impl Entries {
     pub(super) fn ttl_of(&self, attr: &Attr, ttl: Duration) -> Duration {
         const SET_IDS: u32 = 0o6000;
         let sets_ids = attr.kind == FileKind::File && attr.mode & SET_IDS != 0;
-        let may_change = self.inodes.get(attr.inode).is_some() && !self.page_cache.is_only_read(attr.inode);
+        let may_change = self.inodes.get(attr.inode).is_some() && !self.page_cache.shows(attr);
         if sets_ids || may_change { TTL } else { ttl }
     }
 

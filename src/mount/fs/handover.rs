@@ -84,6 +84,7 @@ impl MountFs {
         self.shared.workarounds.long_names.end_all().await;
         for open in self.shared.files.all() {
             open.file.renew().await;
+            open.file.claim_all_pages().await.map_err(io::Error::other)?;
         }
         self.shared.syncer.store_received().await.map_err(|error| match error {
             SyncError::Flush(error) if error.is_lack_of_room() => io::Error::other(format!(
@@ -100,7 +101,8 @@ impl MountFs {
     /// The state, while no request runs. `None` if there is unfinished work.
     pub(crate) fn handed(&self) -> Option<HandedFs> {
         let Shared { kernel, inodes, files, dirs, locks, snapshots, .. } = &*self.shared;
-        if self.is_busy() || !inodes.unpublished().is_empty() {
+        let has_ranges = files.all().iter().any(|open| open.file.has_partial_page_claim());
+        if self.is_busy() || has_ranges || !inodes.unpublished().is_empty() {
             return None;
         }
         self.shared.lost_pages.note_all_discarded();
@@ -125,6 +127,7 @@ impl MountFs {
     pub(crate) async fn inherit(&self, handed: HandedFs) -> io::Result<()> {
         let Shared { client, kernel, inodes, files, dirs, locks, snapshots, .. } = &*self.shared;
         kernel.inherit(handed.nodes);
+        self.shared.page_cache.forget_closed_files();
         snapshots.inherit(handed.past, handed.past_opens);
         inodes.inherit(client, handed.inodes).await.map_err(io::Error::other)?;
         for file in handed.being_written.into_iter().filter_map(|inode| inodes.get(inode)) {
@@ -143,7 +146,8 @@ impl MountFs {
         let file = inodes.get(inode)?;
         let kernel = inodes.kernel(inode)?;
         let (late_unlocks, closes) = inodes.unlocks(inode);
-        self.shared.workarounds.note_opener(inode, &kernel, readable);
+        let storer = (readable && writable).then(|| kernel.fills.storer());
+        self.shared.workarounds.note_opener(&file, &kernel, readable, writable);
         let told = file.inherit_told(told);
         let reader = Reader::new(file.clone());
         let lockers = Mutex::new(lockers);
@@ -164,6 +168,7 @@ impl MountFs {
             late_unlocks,
             closes,
             kernel,
+            storer,
         })
     }
 }

@@ -80,8 +80,8 @@ use self::inotify::Inotify;
 pub(crate) use self::inotify::{EchoPosition, Echoes, Feed, HandedNames, OwedEchoes, Paused};
 use self::kernel::page_faults::fill_patiently;
 use self::kernel::{
-    Arrival, CreateRaces, KernelCache, LostPages, Mappings, OwnerCache, PageCache, PinnedReads, ReadRequest,
-    SearchRights, Workarounds,
+    Arrival, CreateRaces, KernelCache, LostPages, Mappings, OwnerCache, PageCache, PageCovers, PinnedReads,
+    ReadRequest, SearchRights, Workarounds,
 };
 use self::kernel_inode::Write;
 use self::locks::{FenceReports, FencedCalls, Locks, Tracer};
@@ -180,6 +180,7 @@ struct Shared {
     mappings: Arc<Mappings>,
     lost_pages: Arc<LostPages>,
     page_cache: Arc<PageCache>,
+    page_covers: Arc<PageCovers>,
     pinned_reads: Arc<PinnedReads>,
     owner_cache: Arc<OwnerCache>,
     workarounds: Workarounds,
@@ -210,12 +211,13 @@ impl Shared {
         let writer = Arc::new(Writer::new(&common, &size_limits));
         let mappings = Arc::new(Mappings::new(&common, &writer));
         let lost_pages = Arc::new(LostPages::new(&common, &fence, &mappings));
-        let page_cache = Arc::new(PageCache::new(&common, &fence));
+        let page_covers = PageCovers::new(&common, &fence, &mappings);
+        let page_cache = Arc::new(PageCache::new(&common, &fence, &page_covers));
         let pinned_reads = Arc::new(PinnedReads::new(&common, &mappings));
         let owner_cache = Arc::new(OwnerCache::new(&common));
         let search_rights = Arc::new(SearchRights::new(&common));
         let workarounds =
-            Workarounds::new(&common, &writer, &mappings, &pinned_reads, &owner_cache, &search_rights);
+            Workarounds::new(&common, &writer, &page_covers, &pinned_reads, &owner_cache, &search_rights);
         let locks = Arc::new(Locks::new(&common, &fence, &tracer, &mappings, &lost_pages));
         let fenced_calls = FencedCalls::new(&common, &fence, &tracer, &lost_pages);
         let fence_reports = FenceReports::new(&common, &fence, &tracer);
@@ -251,6 +253,7 @@ impl Shared {
             mappings,
             lost_pages,
             page_cache,
+            page_covers,
             pinned_reads,
             owner_cache,
             workarounds,
@@ -322,12 +325,13 @@ impl MountFs {
         self.shared.kernel.set_minor(minor);
     }
 
-    /// Keeps the kernel's names and attributes exact, until the stop signal.
+    /// Keeps the kernel's names, attributes and pages exact, until the stop signal.
     pub(crate) async fn watch_kernel(self, walker: PathWalker, stop: StopSignal) {
         let Shared { kernel, client, workarounds, .. } = &*self.shared;
         // These jobs are needless once the mount stops.
         tokio::select! {
             () = stop.stopped() => {}
+            () = self.shared.page_covers.keep() => {}
             () = kernel.clone().watch_answers(|node, span| client.is_protected(kernel.inode(node), span)) => {}
             () = kernel.clone().drop_removed_names() => {}
             () = workarounds.long_names.keep_leases() => {}
@@ -528,6 +532,7 @@ impl Filesystem for MountFs {
         self.shared.tracer.set_unmap_waits(negotiated.unmap_waits());
         let direct_io = self.shared.options.direct_io.unwrap_or(negotiated.maps_shared());
         self.shared.uses_page_cache.store(!direct_io, Ordering::Relaxed);
+        self.shared.page_covers.allow_ranges(direct_io);
         match (negotiated.maps_shared(), direct_io) {
             (true, _) => {}
             (false, true) => logs::warn!(

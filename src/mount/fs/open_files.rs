@@ -19,7 +19,7 @@ use self::closes::PendingCloses;
 use self::late_unlocks::{LateUnlocks, TRY_AGAIN};
 use super::caller;
 use super::fence::held::around;
-use super::kernel_inode::{HandedKernelInode, KernelInode, Owner};
+use super::kernel_inode::{HandedKernelInode, KernelInode, Owner, Storer};
 use crate::client::handover::Losses;
 use crate::client::{Client, ClientError, File, Reader, Told, Untold};
 use crate::fuse::{Caller, Errno};
@@ -140,12 +140,14 @@ pub(super) struct OpenFile {
     /// Closes of the file that are giving locks back.
     pub(super) closes: Arc<PendingCloses>,
     pub(super) kernel: Arc<KernelInode>,
+    /// Counts the opener among those that [allow stores](OpenFile::allows_stores).
+    pub(super) storer: Option<Storer>,
 }
 
 impl OpenFile {
     /// True if a program can change the file through a mapping of this open file.
     pub(super) const fn allows_stores(&self) -> bool {
-        self.readable && self.writable
+        self.storer.is_some()
     }
 
     /// Notes that a lock was taken through this opener, in the current session. It makes up for lost locks
@@ -404,7 +406,7 @@ impl OpenInodes {
                 written,
                 owner,
                 losses: slot.file.losses(),
-                pages: slot.kernel.handed(),
+                pages: slot.kernel.handed(&slot.file),
             }
         });
         untold.retain(|inode, _| !shards.iter().any(|shard| shard.contains_key(inode)));
@@ -414,7 +416,11 @@ impl OpenInodes {
     pub(super) async fn inherit(&self, client: &Client, handed: HandedInodes) -> Result<(), ClientError> {
         client.inherit_unreported_losses(handed.untold);
         for HandedInode { inode, opens, written, owner, losses, pages } in handed.open {
-            self.open(client, inode).await?.inherit_losses(&losses);
+            let file = self.open(client, inode).await?;
+            file.inherit_losses(&losses);
+            if let Some(claim) = pages.claim {
+                file.inherit_page_claim(claim).await;
+            }
             if let Some(slot) = self.slots.of(inode.0).lock().get_mut(&inode) {
                 slot.opens = opens;
                 slot.written = written;

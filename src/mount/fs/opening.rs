@@ -9,10 +9,11 @@ use parking_lot::Mutex;
 use tokio::sync::RwLockReadGuard;
 
 use super::convert::{errno, flag};
+use super::kernel_inode::Storer;
 use super::names::node;
 use super::open_files::OpenFile;
 use super::{MountFs, caller};
-use crate::client::{ClientError, File, Reader, SHORTEN_MIN};
+use crate::client::{File, Reader, SHORTEN_MIN};
 use crate::fuse::{Answer, Caller, Errno, OpenFlags, Opened};
 use crate::types::{
     Access, Attr, Cred, FileKind, InodeId, MODE_BITS, MakeNode, MakeUnnamed, SetAttr, SetAttrs, Update,
@@ -29,6 +30,10 @@ fn is_writable(flags: u32) -> bool {
     flags & flag::ACCESS_MODE != 0
 }
 
+fn allows_stores(flags: u32) -> bool {
+    is_readable(flags) && is_writable(flags)
+}
+
 /// The access that an opener needs to a file whose permissions the kernel has not checked.
 fn wanted(flags: u32) -> Access {
     let access = match flags & flag::ACCESS_MODE {
@@ -43,6 +48,8 @@ fn wanted(flags: u32) -> Access {
 struct Opening<'a> {
     fs: &'a MountFs,
     file: File,
+    /// Set if the open needs its pages under a claim before it is finished.
+    storer: Option<Storer>,
     done: bool,
 }
 
@@ -61,6 +68,7 @@ impl Opening<'_> {
         let shared = &self.fs.shared;
         let (late_unlocks, closes) = shared.inodes.unlocks(file.inode());
         let kernel = self.fs.shared.workarounds.note_open(&file, is_readable(flags), is_writable(flags));
+        let storer = self.storer.take().or_else(|| allows_stores(flags).then(|| kernel.fills.storer()));
         // An append never uses the kernel's cache, which would split it at the end of a page.
         let may_be_mapped = is_readable(flags) && flags & (flag::APPEND | flag::DIRECT) == 0;
         let is_cached = reads_pages || (may_be_mapped && shared.uses_page_cache.load(Ordering::Relaxed));
@@ -80,6 +88,7 @@ impl Opening<'_> {
             late_unlocks,
             closes,
             kernel,
+            storer,
         };
         if open.allows_stores() {
             shared.fence.note_opener(open.file.inode(), (opener, open.cred.uid));
@@ -104,7 +113,7 @@ impl Opening<'_> {
 impl MountFs {
     async fn begin(&self, inode: InodeId) -> Result<Opening<'_>, Errno> {
         let file = self.shared.inodes.open(&self.shared.client, inode).await.map_err(|e| errno(&e))?;
-        Ok(Opening { fs: self, file, done: false })
+        Ok(Opening { fs: self, file, storer: None, done: false })
     }
 
     /// Makes the answer to a sealing wait for an open for writing: see `sealings`.
@@ -133,10 +142,10 @@ impl MountFs {
         }
         // Take the handle before the query. If another mount then unlinks the file, the handle keeps the
         // inode alive.
-        let opening = self.begin(inode).await?;
-        let opener = self.acting.as_ref().unwrap_or(&self.shared.client);
-        let may_choose_pages = self.shared.page_cache.may_choose_pages(opener, inode, flags).await;
-        let attr = self.attr_to_open(inode, may_choose_pages).await.map_err(|e| errno(&e))?;
+        let mut opening = self.begin(inode).await?;
+        // An open does not wait for the slow upload of another mount. A writer may write beside it, and a
+        // read waits anyway.
+        let attr = self.shared.client.getattr_or_peek(inode).await.map_err(|e| errno(&e))?;
         let used = Self::opened(&opening, &attr)?;
         let _delay = self.delay_sealings(flags).await;
         self.refuse_sealed(inode, flags).await?;
@@ -146,27 +155,18 @@ impl MountFs {
             opening.truncate(&cred, used).await?;
             kernel.emptied();
         }
-        // Pages from before the first open have an unknown version. The kernel has dropped them by the time
-        // it fills a new one. If the refresh fails, the kernel drops the pages itself.
-        let is_fresh = kernel.has_pages()
-            && flags & flag::TRUNCATE == 0
-            && self.shared.mappings.refresh_pages(&opening.file, &kernel).await.is_ok();
-        let reads_pages = self.shared.page_cache.choose_pages(&attr, may_choose_pages);
+        let page_cache = &self.shared.page_cache;
+        let reads_pages = page_cache.choose_pages(caller.pid, &attr, flags).await;
+        opening.storer = allows_stores(flags).then(|| kernel.fills.storer());
+        page_cache.prepare(&opening.file, &kernel, &attr, reads_pages).await?;
         let mut opened = opening.finish((caller.pid, cred), flags, reads_pages);
-        opened.flags.keep_cache =
-            (reads_pages && self.shared.page_cache.keeps_pages(&attr, opened.handle)) || is_fresh;
-        if reads_pages && opened.flags.keep_cache && flags & flag::NO_ATIME == 0 {
-            self.shared.access_times.note_read(&attr);
+        opened.flags.keep_cache = true;
+        // No read may reach the mount.
+        if reads_pages && kernel.fills.cover().is_some() && flags & flag::NO_ATIME == 0 {
+            self.note_unseen_read(&attr);
         }
         self.shared.create_races.end(caller.pid);
         Ok(Answer::Open(opened))
-    }
-
-    /// An open does not wait for the slow upload of another mount. A writer may write beside it, and a read
-    /// waits anyway. Only an open that may keep the kernel's pages needs the version with that upload.
-    async fn attr_to_open(&self, inode: InodeId, may_choose_pages: bool) -> Result<Attr, ClientError> {
-        let client = &self.shared.client;
-        if may_choose_pages { client.getattr(inode).await } else { client.getattr_or_peek(inode).await }
     }
 
     /// Checks that the file can be opened. Returns how many bytes its extents cover.
@@ -209,7 +209,11 @@ impl MountFs {
             let (mut attr, file) = made.map_err(|e| errno(&e))?;
             let cred = self.writer(&caller, attr.mode);
             if let Some(file) = file {
-                break (Opening { file: self.shared.inodes.adopt(file), fs: self, done: false }, attr, cred);
+                break (
+                    Opening { file: self.shared.inodes.adopt(file), fs: self, storer: None, done: false },
+                    attr,
+                    cred,
+                );
             }
             let rights = self
                 .shared
@@ -257,7 +261,7 @@ impl MountFs {
         let made = self.client_of_maker(&caller).make_unnamed_shared(make).await;
         let (attr, file) = made.map_err(|e| errno(&e))?;
         let cred = self.writer(&caller, attr.mode);
-        let opening = Opening { file: self.shared.inodes.adopt(file), fs: self, done: false };
+        let opening = Opening { file: self.shared.inodes.adopt(file), fs: self, storer: None, done: false };
         Ok(Answer::Create(self.shared.entries.entry(&attr), opening.finish((caller.pid, cred), flags, false)))
     }
 
@@ -290,7 +294,7 @@ impl MountFs {
             logs::warn!(path = open.file.shown_path(), error = %e, "an fsync cannot cover the writes of another mount");
             errno(&e)
         })?;
-        if knows_all && !open.kernel.has_pages() && open.kernel.is_current(&open.file, open.file.version()) {
+        if knows_all && !open.kernel.has_pages() && open.kernel.shows(&open.file, open.file.version()) {
             return Ok(Answer::Done);
         }
         if let Err(error) = self.shared.mappings.refresh_pages(&open.file, &open.kernel).await {

@@ -117,8 +117,8 @@ async fn a_copy_includes_dirty_bytes_and_stops_at_the_end_of_the_source() {
         overwrite(&fs, handle, text).await.unwrap();
     };
     let copy = async |from, to, len| fs.copy_range(root(), from, to, len).await;
-    let read = async |handle| match fs.read(handle, 0, 100, READ_ONLY).await {
-        Ok(Answer::Data(parts)) => String::from_utf8(parts.concat()).unwrap(),
+    let read = async |handle| match fs.read_parts(handle, 0, 100, READ_ONLY, false).await {
+        Ok(parts) => String::from_utf8(parts.concat()).unwrap(),
         other => panic!("not read: {other:?}"),
     };
     // Neither file is flushed.
@@ -565,7 +565,7 @@ impl Kernel {
         std::thread::spawn(move || {
             while let Some(next) = notifier.next() {
                 let Next::DropPages(pages) = next else { continue };
-                if pages.last_byte.is_some() {
+                if pages.only_lengthens {
                     pages.done();
                     continue;
                 }
@@ -689,16 +689,16 @@ async fn a_file_that_is_being_written_shows_blocks_in_all_attributes() {
     };
     let written = (100_000, 100_000_u64.div_ceil(512));
     write().await;
-    assert_eq!(blocks(fs.getattr(inode).await), written);
+    assert_eq!(blocks(fs.stat(0, inode, None).await), written);
     assert_eq!(blocks(fs.lookup(ROOT_INODE, "a".into()).await), written);
     assert_eq!(blocks(fs.link(root(), inode, ROOT_INODE, "b".into()).await), written);
     assert_eq!(blocks(fs.create(root(), ROOT_INODE, "a".into(), 0o100_644, 0, READ_WRITE).await), written);
     let mode = KernelSet { mode: Some(0o600), ..KernelSet::default() };
     assert_eq!(blocks(fs.setattr(root(), inode, mode).await), written);
     write().await;
-    assert_eq!(blocks(fs.getattr(inode).await), written, "written over");
+    assert_eq!(blocks(fs.stat(0, inode, None).await), written, "written over");
     fs.fsync(handle).await.unwrap();
-    assert_eq!(blocks(fs.getattr(inode).await), written);
+    assert_eq!(blocks(fs.stat(0, inode, None).await), written);
     // A small file is stored inline, but its `st_blocks` is 1 all the same.
     let (small, handle) = create(&fs, "small").await;
     for is_synced in [false, true] {
@@ -706,6 +706,6 @@ async fn a_file_that_is_being_written_shows_blocks_in_all_attributes() {
         if is_synced {
             fs.fsync(handle).await.unwrap();
         }
-        assert_eq!(blocks(fs.getattr(small).await), (1, 1));
+        assert_eq!(blocks(fs.stat(0, small, None).await), (1, 1));
     }
 }

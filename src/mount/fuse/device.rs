@@ -105,11 +105,19 @@ impl Device {
         }
     }
 
-    /// Puts one byte into a page of an inode. That is the only way to raise the kernel's size without a
-    /// request. Blocks while the page is locked.
-    pub(super) fn store(&self, inode: u64, offset: u64, byte: u8) -> Result<(), Errno> {
-        let head = abi::StoreOut { inode, offset, len: 1, padding: 0 };
-        self.write(0, notify::STORE, [head.as_bytes(), &[byte]].into_iter())
+    /// Raises the kernel's size of a file so that it includes the offset `last`. Only a store of bytes does
+    /// that without a request. The kernel raises the size first, and then fails to read the byte, so no page
+    /// changes. Blocks while the page is locked.
+    pub(super) fn lengthen(&self, inode: u64, last: u64) -> Result<(), Errno> {
+        let store = abi::StoreOut { inode, offset: last, len: 1, padding: 0 };
+        let len = size_of::<abi::OutHeader>() + size_of_val(&store) + 1;
+        let len = u32::try_from(len).map_err(|_| Errno::INVAL)?;
+        let header = abi::OutHeader { len, error: notify::STORE, unique: 0 };
+        let head = [header.as_bytes(), store.as_bytes()].concat();
+        match super::sys::write_before_unreadable_byte(self.0.as_fd(), &head) {
+            Err(Errno::FAULT) => Ok(()),
+            other => other,
+        }
     }
 
     /// Drops the names of an inode that nothing uses (Linux 6.18).

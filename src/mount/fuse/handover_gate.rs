@@ -42,6 +42,12 @@ impl Stage {
             _ => Self::Open,
         }
     }
+
+    /// True if `op` changes nothing, and may wait for a drop of pages or for another machine. A closed gate
+    /// ends that wait, and the request begins anew.
+    pub const fn may_restart(op: &Op) -> bool {
+        matches!(op, Op::Read { lock_owner: None, .. } | Op::Getattr { .. })
+    }
 }
 
 /// Where the kernel expects the answer to a request.
@@ -128,6 +134,11 @@ impl HandoverGate {
         self.until(|| self.is_beyond(Stage::Open)).await;
     }
 
+    /// Returns when no request passes.
+    pub async fn closed(&self) {
+        self.until(|| self.is_beyond(Stage::Draining)).await;
+    }
+
     /// Waits until the gate is at most at the stage `last`.
     pub async fn pass(&self, last: Stage, request: &Received) -> Running<'_> {
         let mut was_held = false;
@@ -154,10 +165,10 @@ impl HandoverGate {
     }
 
     /// Like [`HandoverGate::pass`], for a request that has given up its turn and begins anew.
-    pub async fn pass_again(&self, running: Running<'_>, request: &Received) -> Running<'_> {
+    pub async fn pass_again(&self, running: Running<'_>, last: Stage, request: &Received) -> Running<'_> {
         self.hold(request);
         drop(running);
-        let running = self.pass(Stage::Open, request).await;
+        let running = self.pass(last, request).await;
         self.held.lock().remove(&request.header.unique);
         running
     }

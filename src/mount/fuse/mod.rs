@@ -45,6 +45,7 @@ mod ring;
 mod ring_memory;
 mod serve;
 mod session;
+mod size_probe;
 mod stats;
 mod sys;
 mod uring;

@@ -14,6 +14,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
 use super::error::Errno;
+use super::size_probe::SizeProbe;
 
 /// Maximum number of notifications in the queue. The queue fills up if cached data becomes outdated faster
 /// than the kernel drops it. [`Notifier::send`] reports that; the caller then waits, or relies on the cached
@@ -54,8 +55,8 @@ pub struct PageDrop {
     pub inode: u64,
     /// Offset and length, as in [`Notification::Inode`].
     pub range: (u64, u64),
-    /// The byte at the offset, if the kernel is first to learn that the file ends with it.
-    pub(crate) last_byte: Option<u8>,
+    /// True if the pages stay, and the kernel only learns that the file reaches the end of `range`.
+    pub(crate) only_lengthens: bool,
     dropped: oneshot::Sender<()>,
 }
 
@@ -107,13 +108,20 @@ struct State {
     pages: std::collections::VecDeque<PageDrop>,
     /// Set while the filesystem is mounted.
     writer: Option<Writer>,
+    size_probe: Option<SizeProbe>,
     closed: bool,
 }
 
 impl Notifier {
     /// Called when the filesystem is mounted, with the function that writes to its device.
-    pub(super) fn connect(&self, write: impl Fn(&Notification) + Send + Sync + 'static) {
-        self.queue.state.lock().writer = Some(Writer(Arc::new(write)));
+    pub(super) fn connect(
+        &self,
+        size_probe: SizeProbe,
+        write: impl Fn(&Notification) + Send + Sync + 'static,
+    ) {
+        let mut state = self.queue.state.lock();
+        state.writer = Some(Writer(Arc::new(write)));
+        state.size_probe = Some(size_probe);
     }
 
     fn write(&self, notification: &Notification) {
@@ -175,23 +183,31 @@ impl Notifier {
     /// # Errors
     /// As [`Notifier::drop_pages`].
     pub async fn drop_range(&self, inode: u64, range: (u64, u64)) -> Result<(), Errno> {
-        self.queue_drop(inode, range, None).await
+        self.queue_drop(inode, range, false).await
     }
 
-    /// Raises the kernel's size of a file that has `last_byte` at `offset`. The rules of
-    /// [`Notifier::drop_pages`] apply.
-    pub(crate) async fn lengthen(&self, inode: u64, offset: u64, last_byte: u8) -> Result<(), Errno> {
-        self.queue_drop(inode, (offset, 1), Some(last_byte)).await
+    /// Raises the kernel's size of a file to `size`. The kernel then waits for the last page, so the rules of
+    /// [`Notifier::drop_pages`] apply. The size rises even if the caller stops waiting.
+    pub(crate) async fn lengthen(&self, inode: u64, size: u64) -> Result<(), Errno> {
+        match size.checked_sub(1) {
+            Some(last) => self.queue_drop(inode, (last, 1), true).await,
+            None => Ok(()),
+        }
     }
 
-    async fn queue_drop(&self, inode: u64, range: (u64, u64), last_byte: Option<u8>) -> Result<(), Errno> {
+    /// Lets the mount ask the kernel about its sizes, while the filesystem is mounted.
+    pub(crate) fn size_probe(&self) -> Option<SizeProbe> {
+        self.queue.state.lock().size_probe.clone()
+    }
+
+    async fn queue_drop(&self, inode: u64, range: (u64, u64), only_lengthens: bool) -> Result<(), Errno> {
         let (dropped, answer) = oneshot::channel();
         {
             let mut state = self.queue.state.lock();
             if state.closed {
                 return Ok(());
             }
-            state.pages.push_back(PageDrop { inode, range, last_byte, dropped });
+            state.pages.push_back(PageDrop { inode, range, only_lengthens, dropped });
             self.queue.changed.notify_one();
         }
         answer.await.map_err(|_| Errno::AGAIN)
@@ -225,6 +241,7 @@ impl Notifier {
         let mut state = self.queue.state.lock();
         state.closed = true;
         state.writer = None;
+        state.size_probe = None;
         state.waiting.clear();
         state.pages.drain(..).for_each(PageDrop::done);
         self.queue.changed.notify_all();

@@ -121,15 +121,20 @@ impl<F: Filesystem> Server<F> {
             // needed, because the mount may count as ended as soon as the reply is dropped.
             let mut reply = reply;
             let filesystem = filesystem;
-            let mut running = gate.pass(Stage::of(&request.op), &received).await;
+            let last_stage = Stage::of(&request.op);
+            let mut running = gate.pass(last_stage, &received).await;
             let answer = loop {
-                if !matches!(request.op, Op::SetlkWait(_)) {
+                let answer = if matches!(request.op, Op::SetlkWait(_)) {
+                    wait_for_lock(&*filesystem, &request, &interrupt, &gate).await
+                } else if Stage::may_restart(&request.op) {
+                    until_closed(filesystem.call(request.clone(), interrupt.clone()), &gate).await
+                } else {
                     drop(received);
                     break filesystem.call(request, interrupt).await;
-                }
-                match wait_for_lock(&*filesystem, &request, &interrupt, &gate).await {
+                };
+                match answer {
                     Some(answer) => break answer,
-                    None => running = gate.pass_again(running, &received).await,
+                    None => running = gate.pass_again(running, last_stage, &received).await,
                 }
             };
             let expected = reply.expected;
@@ -181,6 +186,15 @@ impl<F: Filesystem> Server<F> {
         if std::panic::catch_unwind(forget).is_err() {
             logs::error!(inode, count, "forgetting an inode panicked");
         }
+    }
+}
+
+/// Gives `call` up when the gate closes. The result is then `None`, and the request must begin anew.
+async fn until_closed<T>(call: impl Future<Output = T>, gate: &HandoverGate) -> Option<T> {
+    tokio::select! {
+        biased;
+        answer = call => Some(answer),
+        () = gate.closed() => None,
     }
 }
 

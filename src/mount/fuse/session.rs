@@ -34,6 +34,7 @@ use super::notify::{Next, Notification, Notifier};
 use super::options::{Negotiated, Options, Transport};
 use super::parse::Limits;
 use super::serve::{Server, Shared};
+use super::size_probe::SizeProbe;
 use super::stats::Stats;
 use super::uring::{Rings, RunningRings};
 use crate::runtime::{self, Handle};
@@ -279,12 +280,12 @@ fn start_notifier(notifier: Notifier, device: Device, shared: Arc<Shared>) -> Re
         shared.stats.notified();
         match next {
             Next::Tell(notification) => tell(&device, notification),
-            Next::DropPages(pages) => {
-                if let Some(byte) = pages.last_byte
-                    && let Err(error) = device.store(pages.inode, pages.range.0, byte)
-                {
+            Next::DropPages(pages) if pages.only_lengthens => {
+                if let Err(error) = device.lengthen(pages.inode, pages.range.0) {
                     logs::debug!(inode = pages.inode, %error, "the kernel refused a new size");
                 }
+            }
+            Next::DropPages(pages) => {
                 tell(&device, &Notification::Inode { inode: pages.inode, pages: Some(pages.range) });
             }
         }
@@ -292,7 +293,7 @@ fn start_notifier(notifier: Notifier, device: Device, shared: Arc<Shared>) -> Re
 }
 
 fn connect(notifier: &Notifier, device: Device, stats: Arc<Stats>) {
-    notifier.connect(move |notification| {
+    notifier.connect(SizeProbe::new(device.clone()), move |notification| {
         stats.notified();
         tell(&device, notification);
     });

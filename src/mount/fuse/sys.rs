@@ -25,6 +25,19 @@ pub fn clone_device(new: &OwnedFd, old: &OwnedFd) -> Result<(), Errno> {
     unsafe { ioctl(new.as_fd(), Setter::<CLONE, u32>::new(old)) }
 }
 
+/// Writes `bytes`, and one more byte at an address that no process has mapped.
+pub(super) fn write_before_unreadable_byte(fd: BorrowedFd<'_>, bytes: &[u8]) -> Result<(), Errno> {
+    let pieces = [
+        libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() },
+        libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 1 },
+    ];
+    // SAFETY: the kernel only reads the pieces, and checks their addresses.
+    match unsafe { libc::writev(fd.as_raw_fd(), pieces.as_ptr(), 2) } {
+        0.. => Ok(()),
+        _ => Err(Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO)),
+    }
+}
+
 /// Gives this thread its own mount namespace and root directory until it ends.
 pub fn own_mounts() -> Result<(), Errno> {
     // SAFETY: the threads continue to share all descriptors.

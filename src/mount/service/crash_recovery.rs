@@ -57,6 +57,11 @@ impl Served {
         if self.connection.has_its_number() { mounts } else { Vec::new() }
     }
 
+    /// Fails all its requests, as the end of its program would.
+    pub fn abort(&self) {
+        self.connection.abort();
+    }
+
     /// A new record of the mounts inside it.
     pub fn submounts(&self) -> Submounts {
         Submounts::new(self.device())

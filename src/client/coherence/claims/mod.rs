@@ -38,6 +38,20 @@ const IDLE_PERIOD: Duration = Duration::from_secs(1);
 /// A writer that needed long to give a claim back counts as slow for this time.
 const SLOW_FOR: Duration = Duration::from_secs(2);
 
+runtime::task_local! {
+    static ARE_RECALLS_OFF: bool;
+}
+
+/// Lets the queries of `work` pass the claims of other clients, if `are_off`. Their answers are then exact
+/// only for bytes that this client has claimed.
+pub(crate) fn without_recalls<F: Future>(are_off: bool, work: F) -> impl Future<Output = F::Output> {
+    ARE_RECALLS_OFF.scope(are_off, work)
+}
+
+pub(crate) fn are_recalls_off() -> bool {
+    ARE_RECALLS_OFF.try_with(|are_off| *are_off).unwrap_or(false)
+}
+
 /// An open file that may hold a claim.
 pub(crate) trait Claimant: Send + Sync {
     /// Publishes the writes, and drops the claim with this number. May keep the claim if publishing fails.
@@ -94,7 +108,13 @@ impl Claims {
         let mut table = self.table.lock();
         table.last_number += 1;
         let number = table.last_number;
-        table.held.insert(number, None);
+        drop(table);
+        self.continued(number)
+    }
+
+    /// Makes a claim that has its number already.
+    pub(crate) fn continued(self: &Arc<Self>, number: u64) -> HeldClaim {
+        self.table.lock().held.insert(number, None);
         let now = runtime::now();
         HeldClaim { claims: self.clone(), number, granted: None, began: now, written: now, write_count: 0 }
     }

@@ -25,6 +25,7 @@ mod firm;
 pub(crate) mod kernel;
 pub(crate) mod kernel_ttl;
 mod last_uses;
+pub(crate) mod leased_pages;
 mod own_publishes;
 mod own_updates;
 mod prefetch;
@@ -52,6 +53,7 @@ use crate::wire::message::{ChangeRequest, Holder, Recall, RecordsReply, Terms, U
 pub(crate) use self::ask::watch;
 use self::kernel_ttl::KernelAnswers;
 use self::last_uses::LastUses;
+use self::leased_pages::PageRecalls;
 use self::own_publishes::OwnPublishes;
 pub(crate) use self::own_publishes::buffered;
 use self::own_updates::{OwnUpdates, Touching};
@@ -135,6 +137,7 @@ struct State {
     /// Recalls that the client cannot confirm yet, because a kernel may still cache their records. Each entry
     /// is the number of the recall, and the moment at which that cached copy has expired.
     late: VecDeque<(u64, Instant)>,
+    page_recalls: PageRecalls,
     /// See [`RecordUse::recalled`].
     recalled: u64,
     kernel: Option<Arc<dyn kernel::Kernel>>,
@@ -178,6 +181,7 @@ pub(crate) enum Local {
 impl State {
     fn forget_all(&mut self) {
         self.give_up(None);
+        self.page_recalls.end_leases();
         (self.part, self.uses, self.shared.permissions, self.shared.names) = Default::default();
         self.epoch = Epoch(0);
         self.until = None;
@@ -197,7 +201,8 @@ impl State {
     fn asked(&self) -> Asked {
         let at = runtime::now();
         let waiting = self.late.iter().find(|(_, over)| *over > at);
-        let seen = waiting.map_or(self.holder.told, |(number, _)| number - 1);
+        let waiting = waiting.map(|(number, _)| *number).into_iter().chain(self.page_recalls.first_waiting());
+        let seen = waiting.min().map_or(self.holder.told, |number| number - 1);
         let is_leased = self.until.is_some_and(|until| at < until);
         Asked { at, is_leased, clock: self.clock, holder: Holder { seen, ..self.holder }, epoch: self.epoch }
     }
@@ -233,6 +238,7 @@ impl State {
             self.holder.life = terms.life;
             self.holder.told = 0;
             self.late.clear();
+            self.page_recalls.clear();
         }
         let now = runtime::now();
         self.age_attrs(now);
@@ -252,6 +258,7 @@ impl State {
             }
             if recall.number > self.holder.told {
                 self.give_up(Some(recall.inode));
+                self.page_recalls.recall(recall.number, recall.inode);
                 self.part.forget(recall.inode);
                 self.shared.permissions.forget(recall.inode);
                 self.note(recall.inode, false);
@@ -488,12 +495,15 @@ impl RecordCache {
     /// the leader. `None` while neither side knows of leases.
     fn leased(&self) -> Option<(Asked, Duration)> {
         let state = self.state.read();
+        // In this order: a drop that ends in between is confirmed by this request.
+        let is_dropping = state.page_recalls.first_waiting().is_some();
         let asked = state.asked();
         let wait = state
             .late
             .iter()
             .map(|(_, over)| over.saturating_duration_since(asked.at))
             .filter(|w| !w.is_zero())
+            .chain(is_dropping.then_some(leased_pages::LOOK_PERIOD))
             .min();
         let is_awaited = state.awaited_until.is_some_and(|until| asked.at < until);
         (asked.is_leased || is_awaited).then_some((asked, wait.unwrap_or(Duration::MAX)))
@@ -585,8 +595,7 @@ impl Updating {
         state.end_own(&self.touching);
         if brought.is_none() {
             // The kernel may take the call for failed, and the leader sends this client no recall.
-            let dirs = self.touching.slots.iter().map(|(dir, _)| dir);
-            self.touching.doubted().iter().chain(dirs).for_each(|inode| state.give_up(Some(*inode)));
+            self.touching.own().into_iter().for_each(|inode| state.give_up(Some(inode)));
         }
         let span = brought.as_ref().map(|brought| Duration::from_millis(brought.terms.span_ms.into()));
         state.awaited_until = state.awaited_until.max(span.map(|span| runtime::now() + span));

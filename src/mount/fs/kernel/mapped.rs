@@ -1,39 +1,41 @@
-//! Keeps mappings of files as fresh as reads.
+//! Brings the kernel's pages and size of an open file up to a version: it *settles* the file.
 //!
 //! ```text
-//! a lock is granted; fsync; another open ── drop the pages if another mount has changed the file
-//! a lock for writing is given back       ── drop the pages if the lock holder may have written to them
+//! a cached read, `stat`, open, lock or fsync ── if another mount has changed the file: drop the pages,
+//!                                               then raise or lower the size
+//! a lock for writing is given back ──────────── drop the pages if the lock holder may have written to them
 //! ```
 //!
-//! At the first three moments, the mount also raises the size at which mappings end.
-//! Holds: a file that only this mount changes causes no notification. The kernel completes a drop only after
-//! pending reads, write-backs and truncates of that file are answered. So the handlers of these requests
-//! never wait for a drop, and a handler that waits for a drop holds no lock that those handlers need.
+//! The kernel discards an answer if it has learnt anything about the inode since it asked, and reads on with
+//! what it has. So the mount makes the kernel right before it answers.
+//! Holds: a file that only this mount writes to causes no notification. The kernel completes a drop only
+//! after pending reads, write-backs and truncates of that file are answered. So the handlers of these
+//! requests never wait for a drop, and a handler that waits for a drop holds no lock that those handlers
+//! need. (Decision 0118.)
 //! Not here: which bytes of a written-back page a write(2) has replaced (`mapped_writes`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::FutureExt;
+
 use super::KernelCache;
-use crate::client::{Client, File};
+use crate::client::File;
 use crate::fs::Common;
-use crate::fs::convert::errno;
 use crate::fs::kernel_inode::{KernelInode, Write};
 use crate::fs::open_files::writer::Writer;
 use crate::fs::open_files::{OpenFile, OpenInodes};
-use crate::fuse::{Answer, Errno, Notifier};
+use crate::fuse::{self, Answer, Errno, Notifier};
 use crate::runtime;
 use crate::types::{Attr, InodeId};
 
-/// How long a call waits for the last byte of a file of which the kernel has no page. Most such files are not
-/// mapped, and their locks need no data server.
-const UNMAPPED_PATIENCE: Duration = Duration::from_secs(2);
+/// Pause between two looks at a size that the kernel is about to lower.
+const LOOK_PERIOD: Duration = Duration::from_millis(1);
 
 /// Drops and refreshes the kernel's pages of open files.
 #[derive(Debug)]
 pub(in crate::fs) struct Mappings {
-    client: Client,
     notifier: Notifier,
     kernel: Arc<KernelCache>,
     inodes: Arc<OpenInodes>,
@@ -43,7 +45,6 @@ pub(in crate::fs) struct Mappings {
 impl Mappings {
     pub(in crate::fs) fn new(common: &Common, writer: &Arc<Writer>) -> Self {
         Self {
-            client: common.client.clone(),
             notifier: common.notifier.clone(),
             kernel: common.kernel.clone(),
             inodes: common.inodes.clone(),
@@ -51,75 +52,175 @@ impl Mappings {
         }
     }
 
-    /// Call this before a change of attributes is answered. A failure to drop pages leaves that to `stat`.
-    pub(in crate::fs) async fn setattr_ended(
-        &self,
-        kernel: &KernelInode,
-        attr: &Attr,
-        truncates: bool,
-    ) -> Result<(), Errno> {
-        kernel.mask();
-        // During a truncate the kernel cannot drop pages.
-        let dropped = if truncates { Ok(()) } else { self.unmask(attr.inode).await };
-        kernel.sizes.set(attr.size);
-        kernel.refused.lock().cut(attr.size);
-        kernel.truncate_guard.synced(attr.version);
-        dropped
+    /// Lets the claims of `file` take the kernel's pages away.
+    pub(super) fn attach(&self, file: &File, kernel: &Arc<KernelInode>) {
+        kernel.fills.attach(&self.notifier, self.kernel.number(file.inode()));
+        file.attach_pages(Arc::<KernelInode>::downgrade(kernel));
     }
 
-    /// Drops the pages that the kernel would wrongly keep at a `stat`.
-    pub(in crate::fs) async fn unmask(&self, inode: InodeId) -> Result<(), Errno> {
-        let inodes = &self.inodes;
-        if let Some(kernel) = inodes.kernel(inode).filter(|kernel| kernel.is_masked.load(Ordering::SeqCst))
-            && let Some(file) = inodes.get(inode)
-        {
-            self.refresh_pages(&file, &kernel).await?;
-        }
-        Ok(())
-    }
-
-    /// Makes mappings of a file show everything that was published before this call.
+    /// Makes the kernel show everything that was published before this call.
     pub(in crate::fs) async fn refresh_pages(&self, file: &File, kernel: &KernelInode) -> Result<(), Errno> {
         // The mount does not learn of a mapping before its first page is read.
         if !kernel.has_pages() && !kernel.has_reader.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let _turn = kernel.turn.lock().await;
-        let inode = file.inode();
-        // If the cluster does not answer, drop the pages: the file may have changed.
-        let attr = self.client.getattr(inode).await.ok().inspect(|attr| file.saw(attr));
-        let now = attr.as_ref().map(|attr| attr.version);
-        if !kernel.is_current(file, now) {
-            // In this order: with the new size, the kernel would write the zeros behind the old end back.
-            if kernel.has_pages() {
-                self.drop_pages(file, kernel).await?;
-            }
-            if let Some(attr) = attr.filter(|attr| kernel.sizes.may_be_below(attr.size)) {
-                let lengthening = self.lengthen(file, kernel, attr.size);
-                if kernel.has_pages() {
-                    lengthening.await?;
-                } else if runtime::timeout(UNMAPPED_PATIENCE, lengthening).await.ok() != Some(Ok(())) {
-                    return Ok(());
-                }
-            }
+        // If the cluster does not answer, the pages are dropped: the file may have changed.
+        let attr = file.attr().await.ok();
+        self.settle(file, kernel, attr.as_ref()).await
+    }
+
+    /// Settles a file that has pages, before `attr` answers a request that names no opener.
+    pub(in crate::fs) async fn before_stat(&self, attr: &Attr) -> Result<(), Errno> {
+        let Some(kernel) = self.inodes.kernel(attr.inode).filter(|kernel| kernel.has_pages()) else {
+            return Ok(());
+        };
+        // Settling voids the answer. But the kernel must take new rights, and the size for which it is asked.
+        if kernel.fills.is_probed() || self.has_new_rights(attr.inode, [attr.mode, attr.uid, attr.gid]) {
+            return Ok(());
         }
-        let mut since = kernel.since.lock();
-        *since = now.or(*since);
-        kernel.is_masked.store(false, Ordering::SeqCst);
+        match self.inodes.get(attr.inode) {
+            Some(file) => self.settle(&file, &kernel, Some(attr)).await,
+            None => Ok(()),
+        }
+    }
+
+    fn has_new_rights(&self, inode: InodeId, rights: [u32; 3]) -> bool {
+        let last = self.kernel.last_attr(self.kernel.number(inode));
+        last.is_none_or(|last| [last.mode, last.uid, last.gid] != rights)
+    }
+
+    /// Makes the kernel show no older state than `attr`, which includes this mount's unpublished writes.
+    /// `None` stands for an unknown state.
+    pub(in crate::fs) async fn settle(
+        &self,
+        file: &File,
+        kernel: &KernelInode,
+        attr: Option<&Attr>,
+    ) -> Result<(), Errno> {
+        attr.inspect(|attr| file.saw(attr));
+        let now = attr.map(|attr| attr.version);
+        // The kernel raises its size for this mount's writes by itself.
+        let is_written = self.inodes.written(file.inode()).is_some();
+        let is_settled = || {
+            kernel.shows(file, now)
+                && attr.is_some_and(|attr| {
+                    is_written || !kernel.sizes.may_be_below(attr.size) || kernel.is_beyond(attr)
+                })
+        };
+        if is_settled() {
+            return Ok(());
+        }
+        let _turn = kernel.turn.lock().await;
+        if is_settled() {
+            return Ok(());
+        }
+        let node = self.kernel.number(file.inode());
+        // In this order: with the new size, the kernel would show the zeros behind the old end.
+        if kernel.has_pages() && (!kernel.is_claimed(file) || kernel.basis.is_lost(file)) {
+            let revoking = async {
+                kernel.fills.revoke().await;
+                Ok(())
+            };
+            kernel.basis.renew(file, revoking).await?;
+        }
+        let Some(attr) = attr else { return Ok(()) };
+        // No answer with an older size may be stored afterwards.
+        self.notifier.barrier(node);
+        if kernel.sizes.may_be_below(attr.size) {
+            kernel.sizes.add(attr.size);
+            self.notifier.lengthen(node, attr.size).await?;
+            kernel.sizes.raise(attr.size);
+        }
+        let bound = kernel.sizes.bound();
+        let may_be_wrong =
+            bound > attr.size || self.has_new_rights(attr.inode, [attr.mode, attr.uid, attr.gid]);
+        if may_be_wrong && kernel.has_pages() {
+            let size = self.refresh_attrs(node, kernel).await;
+            kernel.sizes.lowered(bound, size.unwrap_or(attr.size));
+        }
+        *kernel.since.lock() = now;
         Ok(())
     }
 
-    /// Raises the kernel's size of a file to `size`.
-    async fn lengthen(&self, file: &File, kernel: &KernelInode, size: u64) -> Result<(), Errno> {
-        let last = file.read_at(size - 1, 1).await.map_err(|e| errno(&e))?;
-        // No byte: the file is shorter again.
-        if let Some(byte) = last.first() {
-            kernel.sizes.add(size);
-            kernel.mapped_writes.filled(size - 1..size);
-            self.notifier.lengthen(self.kernel.number(file.inode()), size - 1, *byte).await?;
-            kernel.sizes.raise(size);
+    /// Settles a file whose pages have just been claimed for a fill. The kernel writes no byte back that lies
+    /// behind its size.
+    pub(super) fn begin_claim(&self, file: &File, kernel: &KernelInode, attr: &Attr) {
+        file.saw(attr);
+        let is_outdated = kernel.fills.cover().is_none() && !kernel.shows(file, Some(attr.version));
+        let node = self.kernel.number(attr.inode);
+        if is_outdated {
+            self.notifier.barrier(node);
+            *kernel.since.lock() = Some(attr.version);
         }
-        Ok(())
+        if (is_outdated || file.has_partial_page_claim()) && kernel.sizes.may_be_below(attr.size) {
+            kernel.sizes.add(attr.size);
+            // The kernel raises the size at once, but may then wait for the page of this fill.
+            let _ = self.notifier.lengthen(node, attr.size).now_or_never();
+        }
+    }
+
+    /// Raises the kernel's size of a file that other machines extend beside its claimed pages.
+    pub(super) async fn follow_growth(&self, file: &File, kernel: &KernelInode) {
+        if file.has_partial_page_claim()
+            && let Ok(attr) = file.attr_beside_claims().await
+            && kernel.is_claimed(file)
+            && kernel.sizes.may_be_below(attr.size)
+        {
+            kernel.sizes.add(attr.size);
+            if self.notifier.lengthen(self.kernel.number(attr.inode), attr.size).await.is_ok() {
+                kernel.sizes.raise(attr.size);
+            }
+        }
+    }
+
+    /// Makes the kernel take the current attributes. Returns its size then, if the mount can do that.
+    fn refresh_attrs(&self, node: u64, kernel: &KernelInode) -> impl Future<Output = Option<u64>> + use<> {
+        let probe = self.notifier.size_probe();
+        let probed = kernel.fills.probed();
+        async move { probe?.refresh(node, probed).await.ok() }
+    }
+
+    /// True if the kernel may get pages in which the file ends at `end`. With a larger size, it would show
+    /// zeros behind that end: it lowers its size only if it has learnt nothing since it sent the read.
+    /// Otherwise the mount begins to correct the size, and the caller must read again.
+    pub(in crate::fs) async fn may_end_at(&self, open: &OpenFile, end: u64) -> bool {
+        let kernel = &open.kernel;
+        let bound = kernel.sizes.bound();
+        if bound <= end {
+            return true;
+        }
+        let node = self.kernel.number(open.file.inode());
+        let Some(probe) = self.notifier.size_probe() else { return true };
+        let size = probe.size(node).await.unwrap_or(end);
+        if size <= end {
+            kernel.sizes.lowered(bound, end);
+            return true;
+        }
+        if !kernel.fills.is_probed() {
+            // The kernel stores the size, and then waits for the pages of this read.
+            let refreshing = self.refresh_attrs(node, kernel);
+            runtime::spawn("mount-refresh-size", refreshing.map(drop)).detach();
+        }
+        runtime::sleep(LOOK_PERIOD).await;
+        false
+    }
+
+    /// Makes the kernel discard an answer about a file with pages, if taking it would do harm. The caller
+    /// of `stat` still gets the answer. True if it is discarded.
+    /// - With a larger size, readers would see the zeros behind the old end.
+    /// - With a new time, the kernel would drop claimed pages, even those that a read is filling.
+    pub(super) fn void_if_harmful(&self, kernel: &KernelInode, attr: &fuse::Attr) -> bool {
+        let inode = self.kernel.inode(attr.inode);
+        if kernel.fills.cover().is_none() || self.has_new_rights(inode, [attr.mode, attr.uid, attr.gid]) {
+            return false;
+        }
+        let is_claimed = self.inodes.get(inode).is_some_and(|file| kernel.is_claimed(&file));
+        let is_harmful =
+            if is_claimed { kernel.sizes.is_only(attr.size) } else { attr.size > kernel.sizes.bound() };
+        if is_harmful {
+            self.notifier.barrier(attr.inode);
+        }
+        is_harmful
     }
 
     /// Makes the kernel write back the bytes that programs have written through mappings of a file. The bytes
@@ -149,7 +250,7 @@ impl Mappings {
         }
         let Write { caller, handle, offset, data, flags } = write;
         let written = self.writer.write(caller, handle, offset, data, flags, false).await?;
-        if kernel.has_pages() && len > 0 {
+        if kernel.fills.cover().is_some() && len > 0 {
             writing.end(inode, self.notifier.drop_range(self.kernel.number(inode), (offset, len))).await;
         }
         Ok(written)

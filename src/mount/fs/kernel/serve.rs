@@ -12,6 +12,7 @@ use super::mapped::Mappings;
 use super::moved_dirs::MovedDirs;
 use super::name_gate::NameGate;
 use super::owner_cache::OwnerCache;
+use super::page_covers::PageCovers;
 use super::pinned_reads::{PinnedReads, ReadRequest};
 use super::refused_lookups::RefusedLookups;
 use super::search_rights::SearchRights;
@@ -22,7 +23,7 @@ use crate::fs::kernel_inode::{KernelInode, Write};
 use crate::fs::open_files::writer::Writer;
 use crate::fs::open_files::{Handles, OpenFile, OpenInodes};
 use crate::fuse::{Answer, Attr, Entry, Errno, Notifier, Op, Request};
-use crate::types::{FileKind, InodeId};
+use crate::types::FileKind;
 
 /// Tells each workaround of the requests that concern it, in the right order.
 #[derive(Debug)]
@@ -37,6 +38,7 @@ pub(in crate::fs) struct Workarounds {
     files: Arc<Handles<OpenFile>>,
     writer: Arc<Writer>,
     mappings: Arc<Mappings>,
+    covers: Arc<PageCovers>,
     pub(in crate::fs) long_names: Arc<LongNames>,
     pub(in crate::fs) name_gate: Arc<NameGate>,
     pub(in crate::fs) moved_dirs: MovedDirs,
@@ -49,7 +51,7 @@ impl Workarounds {
     pub(in crate::fs) fn new(
         common: &Common,
         writer: &Arc<Writer>,
-        mappings: &Arc<Mappings>,
+        covers: &Arc<PageCovers>,
         pinned_reads: &Arc<PinnedReads>,
         owner_cache: &Arc<OwnerCache>,
         search_rights: &Arc<SearchRights>,
@@ -64,7 +66,8 @@ impl Workarounds {
             inodes: common.inodes.clone(),
             files: common.files.clone(),
             writer: writer.clone(),
-            mappings: mappings.clone(),
+            mappings: covers.mappings().clone(),
+            covers: covers.clone(),
             long_names: Arc::new(LongNames::new(common)),
             name_gate: Arc::new(NameGate::new(common)),
             moved_dirs: MovedDirs::new(common),
@@ -99,6 +102,7 @@ impl Workarounds {
             }
             _ => None,
         };
+        let is_setattr = matches!(request.op, Op::Setattr(_));
         let closing = self.search_rights.closing_dirs(&request);
         let subject = Subject::of(&request);
         let creates = matches!(request.op, Op::Create { .. });
@@ -130,6 +134,7 @@ impl Workarounds {
         ) = &answer
             && attr.kind == FileKind::File
             && let Some(kernel) = self.inodes.kernel(self.kernel.inode(attr.inode))
+            && (is_setattr || !self.mappings.void_if_harmful(&kernel, attr))
         {
             kernel.attrs_answered(attr.size, arrival.at);
         }
@@ -188,27 +193,41 @@ impl Workarounds {
         self.owner_cache.known_owner(inode).into_iter().for_each(|owner| inodes.tell_owner(owner));
         let kernel = inodes.kernel(inode).unwrap_or_default();
         kernel.opened(file.version(), readable && writable);
-        self.note_opener(inode, &kernel, readable);
+        self.note_opener(file, &kernel, readable, writable);
+        // An open has dealt with older pages already. After a create, the kernel drops them.
+        let _ = kernel.began.set(());
         kernel.truncate_guard.opened(file.version());
         self.kernel.opened(inode, &kernel);
         kernel
     }
 
     /// Notes an opener, which may be one of the previous program.
-    pub(in crate::fs) fn note_opener(&self, inode: InodeId, kernel: &Arc<KernelInode>, readable: bool) {
-        self.pinned_reads.paged(None, inode, kernel);
+    pub(in crate::fs) fn note_opener(
+        &self,
+        file: &File,
+        kernel: &Arc<KernelInode>,
+        readable: bool,
+        writable: bool,
+    ) {
+        self.mappings.attach(file, kernel);
+        if !writable || kernel.fills.cover().is_some() {
+            self.covers.follow(file.inode(), kernel);
+        }
+        self.pinned_reads.paged(None, file.inode(), kernel);
         kernel.has_reader.fetch_or(readable, Ordering::Relaxed);
     }
 
     /// Notes a read request that fills `len` bytes of the kernel's pages. Fails if their bytes are lost.
-    pub(in crate::fs) fn fill_begun(
+    pub(in crate::fs) async fn fill_begun(
         &self,
         open: &OpenFile,
         piece: ReadRequest,
         len: u32,
     ) -> Result<(), Errno> {
         self.check_fill(open, piece.offset, len)?;
-        self.note_filled(open, Some(piece.thread), piece.offset..piece.offset.saturating_add(len.into()));
+        let range = piece.offset..piece.offset.saturating_add(len.into());
+        self.covers.cover(open, range.clone(), true).await?;
+        self.note_filled(open, Some(piece.thread), range);
         Ok(())
     }
 
@@ -242,9 +261,7 @@ impl Workarounds {
         }
         let begun = open.kernel.write_begun(unique, &write).await?;
         let written = if open.is_cached {
-            // The kernel has put the bytes into its pages, and may keep one of them locked until the answer.
-            self.note_filled(&open, None, write.range());
-            self.writer.write(write.caller, write.handle, write.offset, write.data, write.flags, false).await
+            self.write_cached(&open, write).await
         } else {
             self.mappings.write_direct(&open, write).await
         };
@@ -252,9 +269,19 @@ impl Workarounds {
         written
     }
 
+    /// Stores bytes that the kernel has put into its pages. It may keep one of these locked until the answer.
+    async fn write_cached(&self, open: &OpenFile, write: Write) -> Result<Answer, Errno> {
+        let _filling = open.kernel.fills.filling();
+        self.covers.cover(open, write.range(), false).await?;
+        open.kernel.fills.filled();
+        self.note_filled(open, None, write.range());
+        self.writer.write(write.caller, write.handle, write.offset, write.data, write.flags, false).await
+    }
+
     /// Stores pages that the kernel writes back.
     async fn write_pages(&self, open: &OpenFile, write: Write) -> Result<Answer, Errno> {
         let len = u32::try_from(write.data.len()).map_err(|_| Errno::INVAL)?;
+        let _arrived = open.kernel.fills.writing_back();
         self.pinned_reads.written_back(open.file.inode());
         let _storing = open.kernel.mapped_writes.storing.lock().await;
         let index = |at: u64| usize::try_from(at - write.offset).expect("within the request");

@@ -110,7 +110,7 @@ impl Drop for WriteInProgress<'_> {
 }
 
 /// The parts of `range` outside `gap`.
-fn around(range: &Range<u64>, gap: &Range<u64>) -> impl Iterator<Item = Range<u64>> + use<> {
+pub(super) fn around(range: &Range<u64>, gap: &Range<u64>) -> impl Iterator<Item = Range<u64>> + use<> {
     let parts = [range.start..range.end.min(gap.start), range.start.max(gap.end)..range.end];
     parts.into_iter().filter(|part| !part.is_empty())
 }

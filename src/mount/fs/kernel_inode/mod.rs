@@ -4,6 +4,7 @@
 //! Holds: outside this folder, only the workarounds of `kernel` use a tracker.
 
 mod append_flags;
+mod fills;
 mod growth;
 mod mapped_writes;
 mod owner;
@@ -14,14 +15,16 @@ mod truncate_guard;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use self::append_flags::AppendFlags;
+pub(super) use self::fills::{Cover, Fills, Storer, Turn};
 use self::growth::Growth;
 use self::mapped_writes::MappedWrites;
 pub(super) use self::owner::Owner;
@@ -29,8 +32,8 @@ use self::page_basis::PageBasis;
 use self::refused_pages::RefusedPages;
 use self::sizes::{AppendPiece, Sizes};
 use self::truncate_guard::TruncateGuard;
-use crate::client::File;
 use crate::client::fencing::LockSet;
+use crate::client::{File, Pages};
 use crate::fs::convert::flag;
 use crate::fuse::{Caller, Errno, MappedPages, SetAttr};
 use crate::runtime::Instant;
@@ -45,10 +48,11 @@ pub(super) struct KernelInode {
     pub(super) has_reader: AtomicBool,
     /// A program has opened the file for reading and writing, which a writable shared mapping needs.
     writable: AtomicBool,
+    /// Set once the pages from before the first open are adopted or dropped.
+    pub(super) began: tokio::sync::OnceCell<()>,
+    pub(super) fills: Arc<Fills>,
     /// Set once the pages may be dirty. From then on, the transport answers direct reads aside.
     mapped_pages: OnceLock<MappedPages>,
-    /// True if the kernel has taken a new modification time without dropping pages.
-    pub(super) is_masked: AtomicBool,
     /// The oldest version of the file that a page in the kernel may show.
     pub(super) since: Mutex<Option<Version>>,
     /// Lock owners that have locked the file for writing. Some may have unlocked it since.
@@ -76,6 +80,9 @@ pub(super) struct HandedKernelInode {
     sizes: BTreeSet<u64>,
     #[serde(default, skip_serializing_if = "RefusedPages::is_empty")]
     refused: RefusedPages,
+    /// The [`File::page_claim`], which is on the whole file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) claim: Option<u64>,
 }
 
 /// Bytes to write through the opener `handle`, which has these `flags` now.
@@ -102,13 +109,21 @@ pub(super) struct BegunWrite<'k> {
 }
 
 impl KernelInode {
-    pub(super) fn handed(&self) -> HandedKernelInode {
+    pub(super) fn handed(&self, file: &File) -> HandedKernelInode {
         let any = self.has_pages();
         let writable = self.writable.load(Ordering::SeqCst);
         let since = *self.since.lock();
         let writers = self.writers.lock().clone();
         let refused = self.refused.lock().clone();
-        HandedKernelInode { any, writable, since, writers, sizes: self.sizes.all(), refused }
+        HandedKernelInode {
+            any,
+            writable,
+            since,
+            writers,
+            sizes: self.sizes.all(),
+            refused,
+            claim: file.page_claim(),
+        }
     }
 
     pub(super) fn inherit(&self, handed: HandedKernelInode) {
@@ -119,7 +134,11 @@ impl KernelInode {
         handed.sizes.into_iter().for_each(|size| self.sizes.add(size));
         *self.refused.lock() = handed.refused;
         self.truncate_guard.inherited();
-        self.mask();
+        if handed.any {
+            self.fills.adopt(if handed.writable { Cover::Inherited } else { Cover::Lease });
+        }
+        // No request has run yet, so nothing else has set this.
+        let _ = self.began.set(());
     }
 
     /// `version` is the newest one that the cluster has returned.
@@ -195,6 +214,13 @@ impl KernelInode {
         Ok(None)
     }
 
+    /// Call this before a change of attributes is answered.
+    pub(super) fn setattr_ended(&self, attr: &Attr) {
+        self.sizes.set(attr.size);
+        self.refused.lock().cut(attr.size);
+        self.truncate_guard.synced(attr.version);
+    }
+
     /// An answer has this size. Its request arrived at `asked`.
     pub(super) fn attrs_answered(&self, size: u64, asked: Instant) {
         self.sizes.tell(size, asked);
@@ -202,12 +228,7 @@ impl KernelInode {
 
     /// The kernel takes attributes with this size in any case, and keeps its pages.
     pub(super) fn attrs_forced(&self, size: u64) {
-        self.mask();
         self.sizes.set(size);
-    }
-
-    pub(super) fn mask(&self) {
-        self.is_masked.store(self.has_pages(), Ordering::SeqCst);
     }
 
     /// Returns when a `stat` by `thread` may be answered with `size`.
@@ -242,12 +263,37 @@ impl KernelInode {
         self.has_pages.load(Ordering::SeqCst)
     }
 
-    /// True if only this mount has changed the file up to the version `now`, since the last refresh, and
-    /// none of these changes is lost.
-    pub(super) fn is_current(&self, file: &File, now: Option<Version>) -> bool {
-        let since = *self.since.lock();
-        since.zip(now).is_some_and(|(since, now)| file.has_changed_alone(since, now))
-            && !self.basis.is_lost(file)
+    /// True if the file needs no settling for the version `now`. Own writes advance the settled version.
+    pub(super) fn shows(&self, file: &File, now: Option<Version>) -> bool {
+        let mut since = self.since.lock();
+        let Some((settled, now)) = since.zip(now) else { return false };
+        // Answers overtake each other.
+        let latest = settled.max(now);
+        let shows = file.has_changed_alone(settled, latest);
+        if shows {
+            *since = Some(latest);
+        }
+        drop(since);
+        shows && !self.basis.is_lost(file)
+    }
+
+    /// True if a later version than that of `attr` is settled.
+    pub(super) fn is_beyond(&self, attr: &Attr) -> bool {
+        *self.since.lock() > Some(attr.version)
+    }
+
+    /// True if a claim certainly covers all pages, so that no other client has changed the file.
+    pub(super) fn is_claimed(&self, file: &File) -> bool {
+        file.sure_page_claim().is_some_and(|claim| self.fills.cover() == Some(Cover::Claim(claim)))
+    }
+
+    /// Notes that all changes so far are this mount's, if a claim proves that.
+    pub(super) fn follow_claim(&self, file: &File) {
+        let version = file.version();
+        if self.is_claimed(file) {
+            let mut since = self.since.lock();
+            *since = version.max(*since);
+        }
     }
 
     /// The locks on which written-back pages rely, besides those that the fence knows.
@@ -278,11 +324,31 @@ impl KernelInode {
 
     /// Notes the answer to a read of `len` bytes that fills pages.
     pub(super) fn fill_ended(&self, offset: u64, len: u32, parts: &[Bytes]) {
+        self.fills.filled();
         let read_len = parts.iter().map(|part| part.len() as u64).sum::<u64>();
         // The kernel lowers its size to the end of a short read.
         if read_len < len.into() {
             self.sizes.add(offset + read_len);
         }
+    }
+}
+
+impl Pages for KernelInode {
+    fn revoke(self: Arc<Self>) -> BoxFuture<'static, Box<dyn Send>> {
+        Box::pin(async move {
+            self.fills.await_turn().await;
+            Box::new(self.fills.revoke().await) as Box<dyn Send>
+        })
+    }
+
+    fn write_back(self: Arc<Self>) -> BoxFuture<'static, bool> {
+        Box::pin(async move { self.fills.write_back().await.is_ok() })
+    }
+
+    fn are_current(&self, file: &File, claim: u64, now: Version) -> bool {
+        let since = *self.since.lock();
+        self.fills.cover().is_some_and(|cover| cover == Cover::Claim(claim) || cover == Cover::Inherited)
+            || since.is_none_or(|since| file.has_changed_alone(since, now))
     }
 }
 

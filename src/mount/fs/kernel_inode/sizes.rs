@@ -30,6 +30,8 @@ pub(in crate::fs) struct Sizes {
 struct State {
     /// Empty if nothing is known.
     sizes: BTreeSet<u64>,
+    /// The kernel has no larger size than this. Unlike `sizes`, it falls only with proof.
+    bound: u64,
     changed: Option<Instant>,
     /// The offsets of the pieces that have arrived and not ended.
     pieces: Vec<u64>,
@@ -40,6 +42,7 @@ struct State {
 impl State {
     fn add(&mut self, size: u64) {
         self.sizes.insert(size);
+        self.bound = self.bound.max(size);
         if self.sizes.len() > SIZES_MAX {
             self.sizes.pop_first();
         }
@@ -105,6 +108,25 @@ impl Sizes {
             state.sizes.retain(|other| *other > end);
             state.add(end);
         }
+    }
+
+    /// The largest size that the kernel may have.
+    pub(in crate::fs) fn bound(&self) -> u64 {
+        self.state.lock().bound
+    }
+
+    /// Notes that the kernel was seen with at most `size`, while [`Sizes::bound`] was `bound`.
+    pub(in crate::fs) fn lowered(&self, bound: u64, size: u64) {
+        let mut state = self.state.lock();
+        if state.bound == bound {
+            state.bound = size;
+        }
+    }
+
+    /// True if the kernel has no other size than this.
+    pub(in crate::fs) fn is_only(&self, size: u64) -> bool {
+        let state = self.state.lock();
+        state.bound == size && state.sizes.iter().eq([&size])
     }
 
     /// True if the kernel may have exactly this size.

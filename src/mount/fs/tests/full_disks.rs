@@ -25,7 +25,7 @@ async fn a_file_with_refused_bytes_is_changed_shortened_and_read() {
         let handle = open(&fs, inode, READ_WRITE).await;
         let set = KernelSet { size: Some(size), handle: Some(handle), ..KernelSet::default() };
         fs.setattr(root(), inode, set).await.unwrap();
-        assert_eq!(fs.read(handle, size - 2, 9, 0).await, Ok(Answer::Data(vec![vec![2; 2].into()])));
+        assert_eq!(fs.read_parts(handle, size - 2, 9, 0, false).await, Ok(vec![vec![2; 2].into()]));
         fs.shared.closer.flush(handle, 2).await.unwrap();
     }
     fs.fsync(writer).await.unwrap();

@@ -55,7 +55,7 @@ async fn queries_on_a_file_that_nobody_else_locks_cost_no_commits() {
         for (kind, bytes) in [(Shared, (0, 0)), (Shared, (2, 511)), (Unlock, (0, 0))] {
             setlk(&fs, record(handle, 7, kind, bytes)).await.unwrap();
         }
-        fs.read(handle, 24, 16, READ_ONLY).await.unwrap();
+        fs.read_parts(handle, 24, 16, READ_ONLY, false).await.unwrap();
         setlk(&fs, record(handle, 7, Unlock, (0, KernelLock::END))).await.unwrap();
     }
     // The first lock costs one. A few more follow if a stall of this test lets the claim become idle.
