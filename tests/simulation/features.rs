@@ -85,6 +85,8 @@ pub enum Feature {
     Versions,
     /// The disks of the data servers move few bytes a second, and clients keep them busy (`busy_disks`).
     BusyDisks,
+    /// Clients change one file through mappings (`mappers`).
+    Mappers,
 }
 
 use Feature::*;
@@ -133,12 +135,15 @@ const CHANCES: &[(Feature, f64)] = &[
     (ShortLogs, 0.35),
     (Versions, 0.75),
     (BusyDisks, 0.2),
+    (Mappers, 0.3),
 ];
 
 /// Lower seeds lack [`Versions`]: tests and `scripts/simulate --broken` rely on the course of their runs.
 const VERSIONS_FROM: u64 = FULL_FROM + 500;
 /// The same for [`BusyDisks`].
 const BUSY_DISKS_FROM: u64 = FULL_FROM + 1000;
+/// The same for [`Mappers`].
+const MAPPERS_FROM: u64 = FULL_FROM + 1500;
 
 /// These seeds are for long batches about the queues of the disks. All have [`BusyDisks`], and they leave
 /// out what costs time but gives the data servers no work while their disks are slow.
@@ -177,6 +182,7 @@ impl Features {
             let fits = (seed >= FULL_FROM || feature == Newcomers)
                 && (seed >= VERSIONS_FROM || feature != Versions)
                 && (seed >= BUSY_DISKS_FROM || feature != BusyDisks)
+                && (seed >= MAPPERS_FROM || feature != Mappers)
                 && (!is_of_disks || OF_DISKS.contains(&feature))
                 && !((drawn.has(Moves) || drawn.has(Tiers)) && feature == NewDisk)
                 && (drawn.has(Delegations) || !UNRECORDED.contains(&feature));

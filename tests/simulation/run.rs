@@ -34,8 +34,8 @@ use super::progress::{self, Prober};
 use super::roll::Standing;
 use super::workload::{self, Work};
 use super::{
-    delegation_outage, disasters, editors, large_files, lease_stories, lockers, members, mirror, moves,
-    rewrites, rights, sharers, sleepers, slowness, sublessees, versions,
+    delegation_outage, disasters, editors, large_files, lease_stories, lockers, mappers, members, mirror,
+    moves, rewrites, rights, sharers, sleepers, slowness, sublessees, versions,
 };
 
 /// Time between two checks of the metadata servers' status.
@@ -218,6 +218,9 @@ pub fn run(plan: &Plan) -> Verdict {
         running.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
     }
     stories.extend(running.start_stories(plan, &work));
+    let shared = work.clone();
+    let mappers = move || mappers::run(seed, shared.clone(), FAULTS_UNTIL);
+    stories.extend(plan.has(Mappers).then(|| ("mappers", running.begin("mappers", mappers))));
     let is_over = Arc::new(AtomicBool::new(false));
     let of_health = (plan.seed >= FULL_FROM).then(|| running.watch_health(is_over.clone()));
     running.strike_and_mend(plan, &work);
