@@ -109,6 +109,10 @@ impl NameGate {
         if !is_restarted && system_call.is_some_and(SystemCall::locks_dir) {
             return Err(self.restart(dir, thread, system_call));
         }
+        if is_restarted {
+            // The call may go on to lock this directory, and cannot begin anew once more.
+            self.kernel.doubt(|long_ttls| long_ttls.pause_dir(dir, runtime::now()));
+        }
         let is_unknown = system_call.is_none_or(|call| call.is_of_worker);
         let waited = self.wait(dir, if is_unknown && !is_restarted { STUCK } else { STUCK_LONG }).await;
         if waited == Err(Errno::STALE) {
