@@ -164,7 +164,7 @@ fn machines_that_use_different_pages_take_no_turns(cluster: &Cluster, a: &Mount,
         }
     };
     let mut count_until_no_recall = || {
-        let recalled = || [a, b].map(|mount| stats(cluster, mount).claims.recalled);
+        let recalled = || [a, b].map(|mount| stats(cluster, mount).claim_recalls);
         let is_calm = (0..TRIES_MAX).any(|_| {
             let before = recalled();
             (0..3).for_each(|_| count());
