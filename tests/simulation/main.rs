@@ -181,6 +181,30 @@ const BROKE_ONCE: &[(u64, &[Feature])] = &[
             Versions,
         ],
     ),
+    (
+        7_700_000_014,
+        &[
+            Newcomers,
+            Keys,
+            Delegations,
+            AccessTimes,
+            Rewrites,
+            Moves,
+            SilentSublessee,
+            Quotas,
+            Objects,
+            Sleepers,
+            Sharers,
+            LargeFiles,
+            Progress,
+            Lockers,
+            Tiers,
+            Crowd,
+            Versions,
+            BusyDisks,
+            Mappers,
+        ],
+    ),
 ];
 /// Number of new seeds in a normal test run; `scripts/suites/endurance` runs thousands before a release.
 const FRESH: u64 = 2;

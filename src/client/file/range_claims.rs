@@ -42,9 +42,10 @@ impl File {
         state.claim.is_none() || claimed.reserve(range)
     }
 
-    /// Call this after a flush, before a request that may have to wait for the other writers.
+    /// Call this after a flush, before a request that may have to wait for the other writers. A claim of
+    /// pages stays, because it covers what the request changes ([`File::state_for`]).
     pub(super) async fn end_range_claim(&self, state: &mut FileState) {
-        if !self.reserve(state, &RangeClaim::WHOLE) {
+        if !self.reserve(state, &RangeClaim::WHOLE) && self.claim_of_pages(state).is_none() {
             Box::pin(self.yield_claim(state)).await;
         }
     }
