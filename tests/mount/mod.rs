@@ -40,6 +40,7 @@ mod notify;
 mod one_filesystem;
 mod outage;
 mod overlay;
+mod page_model;
 mod posix;
 mod programs;
 mod races;

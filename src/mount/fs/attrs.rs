@@ -76,7 +76,8 @@ impl MountFs {
         }
         let (attr, ttl) = self.current_attr(inode).await?;
         if attr.kind == FileKind::File {
-            self.shared.mappings.before_stat(&attr).await?;
+            let seeks = handle.is_some() && self.shared.page_cache.can_probe().await;
+            self.shared.mappings.before_stat(&attr, seeks).await?;
         }
         Ok(self.stat_answer(thread, &attr, ttl).await)
     }

@@ -81,6 +81,11 @@ class File:
     removed_at: int | None = None
     """The count of changes when the file lost its name."""
 
+    def has_grown_past(self, position: int, mount: int) -> bool:
+        """True if the last change that extended the file beyond `position` came from another mount."""
+        growths = (change for change in reversed(self.past) if change.old_len <= position < change.new_len)
+        return next((change.mount != mount for change in growths), False)
+
 
 class History:
     """Make it before the workers are forked."""

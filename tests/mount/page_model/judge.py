@@ -17,6 +17,8 @@ CUT_ZEROS = "zeros behind a truncation"
 HALF_APPEND = "part of an append"
 """Local filesystems show this and `CUT_ZEROS` too, but a mount promises more."""
 STALE_LENGTH = "stale length"
+OLD_END = "ends before another's growth"
+"""The kernel's size has yet to rise. No request tells the mount of a call behind it."""
 FOREIGN_LENGTH = "foreign length"
 CUT_SHORT = "cut at a page"
 WRONG_NAME = "wrong name"
@@ -35,9 +37,10 @@ class Finding:
 class Window:
     """The states of a range of a file during one call. Make it before the call, and `close` it after."""
 
-    def __init__(self, history: History, inode: int, start: int, end: int) -> None:
+    def __init__(self, history: History, mount: int, inode: int, start: int, end: int) -> None:
         history.replay()
         self._history = history
+        self._mount = mount
         self._inode = inode
         self._file: File = history.files[inode]
         self.start = start
@@ -80,7 +83,8 @@ class Window:
             return self._judge_bytes(data, [(shortest, bytes(max(self.end - shortest, 0)))])
         if shortest <= (self.end - 1) // PAGE * PAGE:
             return None
-        return Finding(SIGBUS, self.story(f"the file had {shortest} bytes or more"))
+        rule = rule_of_sigbus(self._file, self.end, self._mount)
+        return Finding(rule, self.story(f"the file had {shortest} bytes or more"))
 
     def _judge_end(self, end: int) -> Finding | None:
         def end_at(length: int) -> int:
@@ -94,6 +98,8 @@ class Window:
             shrinks = any(change.new_len < min(change.old_len, end) for change in self._overlapping)
             if shrinks:
                 return Finding(CUT_SHORT, "")
+        if end == self.start and self._file.has_grown_past(end, self._mount):
+            return Finding(OLD_END, self.story(f"it ends at {end}"))
         is_stale = any(end_at(change.old_len) == end for change in self._past()[:100])
         return self._wrong_length(end, is_stale)
 
@@ -163,6 +169,11 @@ class NameWindow:
         if inode in right:
             return None
         return Finding(WRONG_NAME, f"{NAMES[self._name]} is inode {inode}, not {right}; {NO_FILE} is none")
+
+
+def rule_of_sigbus(file: File, end: int, mount: int) -> str:
+    """The rule that a signal breaks, for bytes before `end` that the file has."""
+    return OLD_END if file.has_grown_past((end - 1) // PAGE * PAGE, mount) else SIGBUS
 
 
 def _first_wrong(seen: bytes, right: list[bytes]) -> int | None:

@@ -7,7 +7,7 @@ from collections import Counter
 from pathlib import Path
 
 from .board import FAILOVER, NO_FAULT, OWN_STOP, SITUATIONS, Board
-from .judge import CUT_SHORT, FOREIGN_BYTES, UNDONE_BYTES, Finding
+from .judge import CUT_SHORT, FOREIGN_BYTES, OLD_END, UNDONE_BYTES, Finding
 
 MADE = "calls"
 UNASKED = "calls without a wait"
@@ -27,6 +27,8 @@ Key = tuple[str, str, str]
 def is_excused(call: str, rule: str, situation: str) -> bool:
     if rule in (CUT_SHORT, BUSY):
         return True
+    if rule == OLD_END:
+        return call.split(",")[0] in {*UNGATED, "copy_file_range"}
     is_staleness = rule not in (UNDONE_BYTES, FOREIGN_BYTES) and not rule.startswith("error")
     return is_staleness and call.split(",")[0] in UNGATED and situation in (OWN_STOP, FAILOVER)
 
@@ -101,5 +103,5 @@ def report(directory: Path) -> int:
         if rows:
             print(f"\n{heading}")
         for (call, rule, situation), count in sorted(rows, key=lambda row: row[0][1]):
-            print(f"{count:8}  {rule:25}  {call:25}  {situation}")
+            print(f"{count:8}  {rule:28}  {call:25}  {situation}")
     return sum(count for key, count in findings if not is_excused(*key))

@@ -13,7 +13,7 @@ from pathlib import Path
 from .board import MOUNT_COUNT, OWN_STOP
 from .handle import APPENDING, MODE_NAMES, READ_ONLY, READ_WRITE, WRITE_ONLY, Handle, Reads, inode_of
 from .history import FILE_MAX, NAMES, NO_FILE, NO_NAME, PAGE, POOL_STARTS, Change, History, Kind
-from .judge import SIGBUS, UNDONE_BYTES, Finding, NameWindow, Window
+from .judge import UNDONE_BYTES, Finding, NameWindow, Window, rule_of_sigbus
 from .mapping import survive_sigbus
 from .tally import Tally
 
@@ -209,7 +209,7 @@ class Worker:
             if start >= end:
                 return
         self.tally.begin(label)
-        window = Window(self.history, handle.inode, start, end)
+        window = Window(self.history, self.mount, handle.inode, start, end)
         switch_count = _switch_count()
         try:
             if call == "load":
@@ -245,7 +245,7 @@ class Worker:
 
     def _ask_length(self, call: str, handle: Handle) -> None:
         self.tally.begin(call)
-        window = Window(self.history, handle.inode, 0, 0)
+        window = Window(self.history, self.mount, handle.inode, 0, 0)
         switch_count = _switch_count()
         try:
             length = os.fstat(handle.fd).st_size if call == "fstat" else os.lseek(handle.fd, 0, os.SEEK_END)
@@ -317,7 +317,8 @@ class Worker:
             fd = os.open(handle.path(), os.O_WRONLY)
             _expect_whole(os.pwrite(fd, data, change.start), data)
             os.close(fd)
-            return Finding(SIGBUS, f"inode {change.inode} of {change.old_len} bytes: {change}")
+            rule = rule_of_sigbus(self.history.files[change.inode], change.end, self.mount)
+            return Finding(rule, f"inode {change.inode} of {change.old_len} bytes: {change}")
         return None
 
     def _chore(self, call: str, handle: Handle) -> None:

@@ -14,6 +14,7 @@
 //! need. (Decision 0118.)
 //! Not here: which bytes of a written-back page a write(2) has replaced (`mapped_writes`).
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -30,8 +31,10 @@ use crate::fuse::{self, Answer, Errno, Notifier};
 use crate::runtime;
 use crate::types::{Attr, InodeId};
 
-/// Pause between two looks at a size that the kernel is about to lower.
+/// Pause between two looks at a size that the kernel is about to change.
 const LOOK_PERIOD: Duration = Duration::from_millis(1);
+/// A fill waits for at most so many looks at a rising size. A mount without a probe sees nothing in them.
+const RAISE_LOOKS_MAX: usize = 20;
 
 /// Drops and refreshes the kernel's pages of open files.
 #[derive(Debug)]
@@ -69,9 +72,9 @@ impl Mappings {
         self.settle(file, kernel, attr.as_ref()).await
     }
 
-    /// Settles a file that has pages, before `attr` answers a request that names no opener.
-    pub(in crate::fs) async fn before_stat(&self, attr: &Attr) -> Result<(), Errno> {
-        let Some(kernel) = self.inodes.kernel(attr.inode).filter(|kernel| kernel.has_pages()) else {
+    /// Settles a file before `attr` answers a request that is no gate, if it has pages or the caller `seeks`.
+    pub(in crate::fs) async fn before_stat(&self, attr: &Attr, seeks: bool) -> Result<(), Errno> {
+        let Some(kernel) = self.inodes.kernel(attr.inode).filter(|kernel| seeks || kernel.has_pages()) else {
             return Ok(());
         };
         // Settling voids the answer. But the kernel must take new rights, and the size for which it is asked.
@@ -79,7 +82,7 @@ impl Mappings {
             return Ok(());
         }
         match self.inodes.get(attr.inode) {
-            Some(file) => self.settle(&file, &kernel, Some(attr)).await,
+            Some(file) => self.settle_for(&file, &kernel, Some(attr), seeks).await,
             None => Ok(()),
         }
     }
@@ -96,6 +99,17 @@ impl Mappings {
         file: &File,
         kernel: &KernelInode,
         attr: Option<&Attr>,
+    ) -> Result<(), Errno> {
+        self.settle_for(file, kernel, attr, false).await
+    }
+
+    /// As [`Mappings::settle`]. A caller that `seeks` the end gets the kernel's size, even without pages.
+    async fn settle_for(
+        &self,
+        file: &File,
+        kernel: &KernelInode,
+        attr: Option<&Attr>,
+        seeks: bool,
     ) -> Result<(), Errno> {
         attr.inspect(|attr| file.saw(attr));
         let now = attr.map(|attr| attr.version);
@@ -134,7 +148,7 @@ impl Mappings {
         let bound = kernel.sizes.bound();
         let may_be_wrong =
             bound > attr.size || self.has_new_rights(attr.inode, [attr.mode, attr.uid, attr.gid]);
-        if may_be_wrong && kernel.has_pages() {
+        if may_be_wrong && (seeks || kernel.has_pages()) {
             let size = self.refresh_attrs(node, kernel).await;
             kernel.sizes.lowered(bound, size.unwrap_or(attr.size));
         }
@@ -144,18 +158,30 @@ impl Mappings {
 
     /// Settles a file whose pages have just been claimed for a fill. The kernel writes no byte back that lies
     /// behind its size.
-    pub(super) fn begin_claim(&self, file: &File, kernel: &KernelInode, attr: &Attr) {
+    pub(super) async fn begin_claim(&self, file: &File, kernel: &KernelInode, attr: &Attr) {
         file.saw(attr);
         let is_outdated = kernel.fills.cover().is_none() && !kernel.shows(file, Some(attr.version));
-        let node = self.kernel.number(attr.inode);
         if is_outdated {
-            self.notifier.barrier(node);
-            *kernel.since.lock() = Some(attr.version);
+            self.notifier.barrier(self.kernel.number(attr.inode));
         }
-        if (is_outdated || file.has_partial_page_claim()) && kernel.sizes.may_be_below(attr.size) {
-            kernel.sizes.add(attr.size);
-            // The kernel raises the size at once, but may then wait for the page of this fill.
-            let _ = self.notifier.lengthen(node, attr.size).now_or_never();
+        if is_outdated || file.has_partial_page_claim() {
+            self.raise_size(kernel, attr).await;
+        }
+        if is_outdated {
+            let mut since = kernel.since.lock();
+            *since = since.max(Some(attr.version));
+        }
+    }
+
+    /// Call this before a fill under the lease. A program that learns of new bytes from the first page may
+    /// use them at once, and would get SIGBUS behind the kernel's size.
+    pub(super) async fn begin_lease(&self, file: &File, kernel: &KernelInode) {
+        if kernel.fills.cover().is_none()
+            && let Ok(attr) = file.attr().await
+            && !kernel.shows(file, Some(attr.version))
+            && kernel.fills.cover().is_none()
+        {
+            self.raise_size(kernel, &attr).await;
         }
     }
 
@@ -164,11 +190,30 @@ impl Mappings {
         if file.has_partial_page_claim()
             && let Ok(attr) = file.attr_beside_claims().await
             && kernel.is_claimed(file)
-            && kernel.sizes.may_be_below(attr.size)
         {
-            kernel.sizes.add(attr.size);
-            if self.notifier.lengthen(self.kernel.number(attr.inode), attr.size).await.is_ok() {
-                kernel.sizes.raise(attr.size);
+            self.raise_size(kernel, &attr).await;
+        }
+    }
+
+    /// Returns when the kernel has at least the size of `attr`. It must have no page with an older end. The
+    /// notification raises the size, and may then wait for the caller's page, so a probe can end the wait.
+    async fn raise_size(&self, kernel: &KernelInode, attr: &Attr) {
+        if !kernel.sizes.may_be_below(attr.size) {
+            return;
+        }
+        kernel.sizes.add(attr.size);
+        let node = self.kernel.number(attr.inode);
+        let mut raising = pin!(self.notifier.lengthen(node, attr.size));
+        for _ in 0..RAISE_LOOKS_MAX {
+            let is_raised =
+                match (runtime::timeout(LOOK_PERIOD, &mut raising).await, self.notifier.size_probe()) {
+                    (Ok(Err(_)), _) => return,
+                    (Ok(Ok(())), _) => true,
+                    (Err(_), Some(probe)) => probe.size(node).await.is_ok_and(|size| size >= attr.size),
+                    (Err(_), None) => false,
+                };
+            if is_raised {
+                return kernel.sizes.raise(attr.size);
             }
         }
     }

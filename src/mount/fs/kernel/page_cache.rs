@@ -88,7 +88,8 @@ impl PageCache {
             && (flags & flag::TO_RUN != 0 || (self.is_wanted && self.can_probe().await))
     }
 
-    async fn can_probe(&self) -> bool {
+    /// True if the mount can lower the kernel's sizes.
+    pub(in crate::fs) async fn can_probe(&self) -> bool {
         let Some(probe) = self.notifier.size_probe() else { return false };
         *self.can_probe.get_or_init(|| Box::pin(async { probe.size(Request::ROOT).await.is_ok() })).await
     }

@@ -144,6 +144,7 @@ impl PageCovers {
                 (claimed, false)
             } else {
                 let is_leased = self.client.lease_firmly(file.inode()).await;
+                self.mappings.begin_lease(file, kernel).await;
                 let may_get_lease = !is_leased && self.client.has_lease(None) && pause < PAUSE.max;
                 ((!may_get_lease).then_some((Cover::Lease, RangeClaim::WHOLE)), is_leased)
             };
@@ -177,10 +178,11 @@ impl PageCovers {
         }
         let by_ranges = self.allows_ranges.load(Ordering::Relaxed) && (cover.is_none() || cover == claimed);
         match file.claim_pages(if by_ranges { range } else { RangeClaim::WHOLE }, is_needed).await {
-            Ok(grant) => grant.map(|PageGrant { number, range, attr }| {
-                self.mappings.begin_claim(file, kernel, &attr);
-                (Cover::Claim(number), range)
-            }),
+            Ok(grant) => {
+                let PageGrant { number, range, attr } = grant?;
+                self.mappings.begin_claim(file, kernel, &attr).await;
+                Some((Cover::Claim(number), range))
+            }
             Err(error) => {
                 logs::debug!(inode = file.inode().0, %error, "cannot claim the pages of a file");
                 Some((Cover::Mixed, RangeClaim::WHOLE))
