@@ -23,6 +23,7 @@ async fn the_kernel_keeps_pages_and_shows_each_change_of_another_machine() {
     warm_reads_send_no_request(&cluster, &a, &b).await;
     open_descriptors_follow_each_change(&a, &b);
     calls_that_pass_no_gate_reach_the_new_end(&a, &b).await;
+    an_old_page_brings_the_new_size(&a, &b);
     stores_are_seen_without_a_sync_and_undo_no_write(&a, &b);
     a_counter_in_a_mapping_is_exact(&a, &b);
     machines_that_use_different_pages_take_no_turns(&cluster, &a, &b);
@@ -95,6 +96,19 @@ async fn calls_that_pass_no_gate_reach_the_new_end(a: &Mount, b: &Mount) {
             }
         })
         .await;
+    }
+}
+
+/// As in LMDB, the first page tells how far the file reaches.
+fn an_old_page_brings_the_new_size(a: &Mount, b: &Mount) {
+    fs::write(a.path("grown"), [0; PAGE]).unwrap();
+    let mapping = Mapping::new(&open(&a.path("grown")), 16 * PAGE);
+    let writer = open(&b.path("grown"));
+    for page in 1..16 {
+        let end = (page * PAGE) as u64;
+        writer.write_all_at(&end.to_ne_bytes(), end).unwrap();
+        writer.write_all_at(&end.to_ne_bytes(), 0).unwrap();
+        assert_eq!([0, page * PAGE].map(|at| mapping.get(at)), [end; 2]);
     }
 }
 

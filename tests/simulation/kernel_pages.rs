@@ -1,6 +1,6 @@
 //! A kernel's pages of one mapped file, and the part of a mount that fills them (decision 0118).
 //!
-//! As in Linux, a store sends no request, a page is written back whole, and a truncation holds write-backs up.
+//! As in Linux, a store sends no request, pages are written back whole, and a truncation holds that up.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -57,7 +57,8 @@ impl Kernel {
         loop {
             if let Some((bytes, is_dirty)) = self.state().pages.get_mut(&index) {
                 let before = bytes.clone();
-                (bytes[at], *is_dirty) = (byte, true);
+                bytes[at] = byte;
+                *is_dirty = true;
                 return before;
             }
             if !self.fill(index).await {

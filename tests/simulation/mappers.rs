@@ -82,7 +82,8 @@ impl Mappers {
             1 => PAGES - 1,
             _ => number * OWN_PAGES + dice.random_range(0..OWN_PAGES),
         };
-        let (at, byte) = (dice.random_range(0..PAGE_LEN), dice.random_range(1..=u8::MAX));
+        let at = dice.random_range(0..PAGE_LEN);
+        let byte = dice.random_range(1..=u8::MAX);
         match dice.random_range(0..30) {
             0 => self.read(kernel, index).await,
             // This may fail in an outage, and changes no byte.

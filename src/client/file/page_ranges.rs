@@ -76,7 +76,7 @@ impl File {
     }
 
     pub(super) fn partial_page_claim(&self, state: &FileState) -> Option<u64> {
-        self.claim_of_pages(state).filter(|_| self.has_other_writers())
+        if self.has_other_writers() { self.claim_of_pages(state) } else { None }
     }
 
     /// Makes the claim cover `range`, unless that would need a wait for another client.
@@ -92,7 +92,7 @@ impl File {
         Ok(self.widen(ranges, ahead_to).await? && self.reserve(state, range))
     }
 
-    /// Locks the state for a change of `range`. A partial claim of pages covers that range then, or has ended.
+    /// Locks the state for a change of `range`. A partial claim of pages then covers it, or has ended.
     pub(super) async fn state_for(
         &self,
         range: &Range<u64>,

@@ -188,10 +188,12 @@ impl MountFs {
         set: KernelSet,
     ) -> Result<Answer, Errno> {
         let kernel = self.shared.inodes.kernel(inode);
-        let _whole = match self.shared.inodes.get(inode).filter(|_| set.size.is_some()) {
+        let _whole = match self.shared.inodes.get(inode) {
             // The caller's next attempt finds the pages written back.
-            Some(file) => Some(file.claim_all_pages().await.map_err(|e| errno(&e))?.ok_or(Errno::INTR)?),
-            None => None,
+            Some(file) if set.size.is_some() => {
+                Some(file.claim_all_pages().await.map_err(|e| errno(&e))?.ok_or(Errno::INTR)?)
+            }
+            _ => None,
         };
         let opener = set.handle.and_then(|handle| self.shared.files.get(handle));
         let unchanged = match &kernel {

@@ -18,7 +18,7 @@ use super::encode::Encoded;
 use super::error::{DEVICE, Errno};
 use super::filesystem::Filesystem;
 use super::handover_gate::ReplyChannel;
-use super::notify::Notification;
+use super::notification::Notification;
 use super::serve::{Server, Shared, Sink};
 
 /// Room for everything in a request except the data of a write. The kernel refuses a buffer that is too short

@@ -14,39 +14,13 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
 use super::error::Errno;
+use super::notification::Notification;
 use super::size_probe::SizeProbe;
 
 /// Maximum number of notifications in the queue. The queue fills up if cached data becomes outdated faster
 /// than the kernel drops it. [`Notifier::send`] reports that; the caller then waits, or relies on the cached
 /// data to expire at the end of its ttl.
 pub const QUEUE_MAX: usize = 64 << 10;
-
-/// What the kernel should drop.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Notification {
-    /// The attributes of an inode, and optionally some of its pages. `pages` is an offset and a length in
-    /// bytes; a length of 0 means all pages from the offset on.
-    Inode {
-        /// The inode.
-        inode: u64,
-        /// The range of pages; `None` drops only the attributes.
-        pages: Option<(u64, u64)>,
-    },
-    /// Drop what the kernel has cached about a name, even if that is only "no such name".
-    Entry {
-        /// The directory.
-        parent: u64,
-        /// The name.
-        name: Bytes,
-    },
-    /// Ask for a name again before its next use. If it is unchanged, the mounts on it stay.
-    Expiry {
-        /// The directory.
-        parent: u64,
-        /// The name.
-        name: Bytes,
-    },
-}
 
 /// A request to drop pages of an inode. Its caller waits until they are dropped.
 #[derive(Debug)]

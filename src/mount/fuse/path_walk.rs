@@ -1,6 +1,6 @@
 //! Makes the kernel look up a path in the mount's own filesystem, as any program would.
 //!
-//! Root uses a private mount. Any other user has only the mount point, and must be allowed to search the path.
+//! Root uses a private mount. Any other user has only the mount point, and needs the right to search.
 //! Holds: the thread has no descriptor of the device while it walks. So a program that is killed closes its
 //! device, which ends the thread's wait.
 

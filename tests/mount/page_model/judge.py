@@ -18,7 +18,7 @@ HALF_APPEND = "part of an append"
 """Local filesystems show this and `CUT_ZEROS` too, but a mount promises more."""
 STALE_LENGTH = "stale length"
 OLD_END = "ends before another's growth"
-"""The kernel's size has yet to rise. No request tells the mount of a call behind it."""
+"""The kernel's size has yet to rise. Only some calls make the kernel ask for it."""
 FOREIGN_LENGTH = "foreign length"
 CUT_SHORT = "cut at a page"
 WRONG_NAME = "wrong name"
@@ -98,7 +98,7 @@ class Window:
             shrinks = any(change.new_len < min(change.old_len, end) for change in self._overlapping)
             if shrinks:
                 return Finding(CUT_SHORT, "")
-        if end == self.start and self._file.has_grown_past(end, self._mount):
+        if self._file.has_grown_past(end, self._mount):
             return Finding(OLD_END, self.story(f"it ends at {end}"))
         is_stale = any(end_at(change.old_len) == end for change in self._past()[:100])
         return self._wrong_length(end, is_stale)

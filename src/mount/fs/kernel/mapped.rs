@@ -78,7 +78,8 @@ impl Mappings {
             return Ok(());
         };
         // Settling voids the answer. But the kernel must take new rights, and the size for which it is asked.
-        if kernel.fills.is_probed() || self.has_new_rights(attr.inode, [attr.mode, attr.uid, attr.gid]) {
+        let has_new_rights = self.has_new_rights(attr.inode, [attr.mode, attr.uid, attr.gid]);
+        if !seeks && (kernel.fills.is_probed() || has_new_rights) {
             return Ok(());
         }
         match self.inodes.get(attr.inode) {
@@ -121,11 +122,17 @@ impl Mappings {
                     is_written || !kernel.sizes.may_be_below(attr.size) || kernel.is_beyond(attr)
                 })
         };
-        if is_settled() {
+        let needs_size = seeks || kernel.has_pages();
+        let may_be_longer =
+            |attr: &Attr| needs_size && kernel.sizes.bound() > attr.size && !kernel.is_beyond(attr);
+        if is_settled() && !attr.is_some_and(may_be_longer) {
             return Ok(());
         }
         let _turn = kernel.turn.lock().await;
         if is_settled() {
+            if let Some(attr) = attr.filter(|attr| may_be_longer(attr)) {
+                self.correct_attrs(kernel, attr).await;
+            }
             return Ok(());
         }
         let node = self.kernel.number(file.inode());
@@ -145,15 +152,20 @@ impl Mappings {
             self.notifier.lengthen(node, attr.size).await?;
             kernel.sizes.raise(attr.size);
         }
-        let bound = kernel.sizes.bound();
-        let may_be_wrong =
-            bound > attr.size || self.has_new_rights(attr.inode, [attr.mode, attr.uid, attr.gid]);
+        let may_be_wrong = kernel.sizes.bound() > attr.size
+            || self.has_new_rights(attr.inode, [attr.mode, attr.uid, attr.gid]);
         if may_be_wrong && (seeks || kernel.has_pages()) {
-            let size = self.refresh_attrs(node, kernel).await;
-            kernel.sizes.lowered(bound, size.unwrap_or(attr.size));
+            self.correct_attrs(kernel, attr).await;
         }
         *kernel.since.lock() = now;
         Ok(())
+    }
+
+    /// Makes the kernel take attributes that are no older than `attr`.
+    async fn correct_attrs(&self, kernel: &KernelInode, attr: &Attr) {
+        let bound = kernel.sizes.bound();
+        let size = self.refresh_attrs(self.kernel.number(attr.inode), kernel).await;
+        kernel.sizes.lowered(bound, size.unwrap_or(attr.size));
     }
 
     /// Settles a file whose pages have just been claimed for a fill. The kernel writes no byte back that lies

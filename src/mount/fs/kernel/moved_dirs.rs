@@ -68,13 +68,16 @@ impl MovedDirs {
     /// The parent in which the kernel has a directory, unless the mount leaves that directory alone.
     fn kernel_parent(&self, node: u64) -> Option<InodeId> {
         let state = self.kernel.state.read();
-        let parent = state.nodes.parent(node).filter(|_| !state.has_echoes && state.nodes.is_single(node))?;
-        Some(self.kernel.inode(number_of(parent)))
+        let parent = state.nodes.parent(node)?;
+        (!state.has_echoes && state.nodes.is_single(node)).then(|| self.kernel.inode(number_of(parent)))
     }
 
     /// False if a directory, whose attributes a request is about to get, is known to be in its place.
     pub(super) fn may_have_moved(&self, request: Arrival, attr: &Attr) -> bool {
-        let Some(old) = self.kernel_parent(request.node).filter(|_| attr.nlink > 0) else { return false };
+        if attr.nlink == 0 {
+            return false;
+        }
+        let Some(old) = self.kernel_parent(request.node) else { return false };
         let dir = self.kernel.inode(request.node);
         match self.client.cached_parent(dir) {
             Some(parent) => parent != old,

@@ -148,7 +148,7 @@ impl PageCache {
             closed.files.remove(&inode);
             return;
         };
-        let version = open.kernel.since.lock().filter(|_| cover == Cover::Lease && !is_written);
+        let version = if cover == Cover::Lease && !is_written { *open.kernel.since.lock() } else { None };
         closed.lacks_some |= closed.files.len() >= FILES_MAX;
         runtime::cache::evict_half(&mut closed.files, FILES_MAX, |kept| kept.closed);
         let shows = version.map(|version| (version, lost_count));

@@ -223,7 +223,8 @@ impl Fills {
             runtime::sleep(GRACE.min).await;
         }
         let mut state = self.state.lock();
-        (state.cover, state.filled) = (None, None);
+        state.cover = None;
+        state.filled = None;
         state.scope.clear();
         revoked
     }
