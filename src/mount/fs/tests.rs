@@ -632,6 +632,7 @@ async fn pages_are_dropped_after_a_lock_if_others_have_changed_the_file() {
     kernel.touch(&fs, inode, handle, None).await;
     publish(&other, "two").await;
     assert_eq!((lock(false).await, lock(true).await), (1, 0));
+    kernel.touch(&fs, inode, handle, None).await;
     publish(&other, "three").await;
     fs.fsync(handle).await.unwrap();
     assert_eq!((kernel.dropped(), lock(true).await), (1, 0));

@@ -37,7 +37,10 @@ async fn pages_that_data_servers_do_not_take_keep_out_only_other_mounts() {
     const LEN: usize = 1 << 20;
     for is_full in [true, false] {
         let fake = Fake::start(1, 1).await;
-        let fs = MountFs::new(fake.client_within(Duration::from_secs(2)).await, usual(), Notifier::default());
+        // No kernel takes notifications.
+        let notifier = Notifier::default();
+        notifier.close();
+        let fs = MountFs::new(fake.client_within(Duration::from_secs(2)).await, usual(), notifier);
         let other = fake.client().await;
         let (inode, handle) = create(&fs, "a").await;
         let file = fs.shared.inodes.get(inode).unwrap();
