@@ -99,10 +99,11 @@ async fn the_end_of_a_long_scan_is_kept_only_if_it_is_repeated_or_warmed() {
         return;
     }
     let cluster = Cluster::writing_through(1, 1).await;
-    let scanner = Mount::start(&cluster, "scanner", &["-o", "memory=1G"]).await;
+    let scanner = Mount::start(&cluster, "scanner", &["-o", "memory=1G,direct_io"]).await;
     let bytes = vec![7; usize::try_from(LEN).unwrap()];
     let file = File::create(scanner.path("long")).unwrap();
     file.write_all_at(&bytes, pohmelfs_client::Reader::SCAN_AFTER).unwrap();
+    file.set_modified(UNIX_EPOCH).unwrap();
     file.sync_all().unwrap();
     drop(file);
     let kept_after_scan = || {
@@ -115,6 +116,14 @@ async fn the_end_of_a_long_scan_is_kept_only_if_it_is_repeated_or_warmed() {
     let warmed = Mount::start(&cluster, "warmed", &["-o", "memory=1G"]).await;
     assert!(cluster.command(&["warm", warmed.path("long").to_str().unwrap()]).status.success());
     assert!(stats(&cluster, &warmed).cache_bytes >= LEN);
+
+    let paged = Mount::start(&cluster, "paged", &["-o", "memory=1G"]).await;
+    let mut tail = vec![0; bytes.len()];
+    File::open(paged.path("long"))
+        .unwrap()
+        .read_exact_at(&mut tail, pohmelfs_client::Reader::SCAN_AFTER)
+        .unwrap();
+    assert!(tail == bytes && stats(&cluster, &paged).cache_bytes < LEN / 4, "the kernel has these pages");
 }
 
 /// Neither size nor mtime tells the kernel of these changes.

@@ -102,7 +102,8 @@ fn visit(path: &Path, device: u64, bar: &ProgressBar) -> io::Result<Visited> {
     let mut len = 0;
     // Each part has its own open. Otherwise the mount would take a long file for a scan, and not keep it.
     for part in 1..=found.len().div_ceil(Reader::SCAN_AFTER) {
-        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        // Pages that the kernel has would keep a read from the daemon's caches.
+        let flags = OFlags::DIRECT | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
         while len < found.len().min(part * Reader::SCAN_AFTER)
             && let read @ 1.. = file.read_at(&mut buffer, len)? as u64
