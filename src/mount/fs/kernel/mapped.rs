@@ -292,11 +292,20 @@ impl Mappings {
 
     /// Drops the pages of a file. The caller must hold `kernel.turn`.
     async fn drop_pages(&self, file: &File, kernel: &KernelInode) -> Result<(), Errno> {
-        kernel.basis.renew(file, self.notifier.drop_pages(self.kernel.number(file.inode()))).await
+        let began = runtime::now();
+        kernel.basis.renew(file, self.notifier.drop_pages(self.kernel.number(file.inode()))).await?;
+        kernel.mapped_writes.forget_reads(began);
+        Ok(())
     }
 
-    /// Stores bytes that bypass the kernel's pages.
-    pub(super) async fn write_direct(&self, open: &OpenFile, write: Write) -> Result<Answer, Errno> {
+    /// Stores the bytes of a write(2), and leaves no page that lacks them. The kernel has put those of a
+    /// write that `is_cached` into its pages.
+    pub(super) async fn write(
+        &self,
+        open: &OpenFile,
+        write: Write,
+        is_cached: bool,
+    ) -> Result<Answer, Errno> {
         let kernel = &open.kernel;
         let inode = open.file.inode();
         let len = write.data.len() as u64;
@@ -306,9 +315,15 @@ impl Mappings {
             drop(kernel.mapped_writes.storing.lock().await);
         }
         let Write { caller, handle, offset, data, flags } = write;
+        let thread = caller.pid;
         let written = self.writer.write(caller, handle, offset, data, flags, false).await?;
         if kernel.fills.cover().is_some() && len > 0 {
-            writing.end(inode, self.notifier.drop_range(self.kernel.number(inode), (offset, len))).await;
+            let dropping = self.notifier.drop_range(self.kernel.number(inode), (offset, len));
+            if is_cached {
+                writing.end_cached(thread, dropping).await;
+            } else {
+                writing.end(inode, dropping).await;
+            }
         }
         Ok(written)
     }

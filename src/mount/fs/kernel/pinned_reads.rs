@@ -328,7 +328,7 @@ impl PinnedReads {
         if !bytes.is_empty() {
             let caller = Caller { uid: open.cred.uid, gid: open.cred.gid, ..Caller::default() };
             self.mappings
-                .write_direct(&open, Write { caller, handle, offset, data: bytes, flags: 0 })
+                .write(&open, Write { caller, handle, offset, data: bytes, flags: 0 }, false)
                 .await?;
         }
         Ok(())

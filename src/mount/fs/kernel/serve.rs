@@ -23,6 +23,7 @@ use crate::fs::kernel_inode::{KernelInode, Write};
 use crate::fs::open_files::writer::Writer;
 use crate::fs::open_files::{Handles, OpenFile, OpenInodes};
 use crate::fuse::{Answer, Attr, Entry, Errno, Notifier, Op, Request};
+use crate::runtime;
 use crate::types::FileKind;
 
 /// Tells each workaround of the requests that concern it, in the right order.
@@ -227,6 +228,7 @@ impl Workarounds {
         self.check_fill(open, piece.offset, len)?;
         let range = piece.offset..piece.offset.saturating_add(len.into());
         self.covers.cover(open, range.clone(), true).await?;
+        open.kernel.mapped_writes.note_read(piece.thread, range.clone());
         self.note_filled(open, Some(piece.thread), range);
         Ok(())
     }
@@ -263,7 +265,7 @@ impl Workarounds {
         let written = if open.is_cached {
             self.write_cached(&open, write).await
         } else {
-            self.mappings.write_direct(&open, write).await
+            self.mappings.write(&open, write, false).await
         };
         begun.ended(written.as_ref().err().copied());
         written
@@ -272,10 +274,14 @@ impl Workarounds {
     /// Stores bytes that the kernel has put into its pages. It may keep one of these locked until the answer.
     async fn write_cached(&self, open: &OpenFile, write: Write) -> Result<Answer, Errno> {
         let _filling = open.kernel.fills.filling();
+        let began = runtime::now();
+        if open.kernel.fills.cover().is_none() {
+            open.kernel.mapped_writes.forget_reads(began);
+        }
         self.covers.cover(open, write.range(), false).await?;
         open.kernel.fills.filled();
         self.note_filled(open, None, write.range());
-        self.writer.write(write.caller, write.handle, write.offset, write.data, write.flags, false).await
+        self.mappings.write(open, write, true).await
     }
 
     /// Stores pages that the kernel writes back.

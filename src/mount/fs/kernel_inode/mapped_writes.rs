@@ -10,6 +10,8 @@
 //! So the mount drops the page again before it answers the write. Until that answer, the mount skips the
 //! range of the write when it stores pages that the kernel writes back.
 //! Copies of the page may still be on their way then, so the range is skipped until the page is read again.
+//! A write through the page cache has the same race if its page is dropped and read again before the request
+//! is stored. So it drops its pages too, if another thread has read them since the previous such write.
 //! Holds: when write(2) returns, the kernel has no page of its range that lacks the written bytes. No range
 //! is skipped while the kernel may have a page of it that a program can change.
 
@@ -20,12 +22,16 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::fuse::Errno;
-use crate::runtime;
-use crate::types::InodeId;
+use crate::runtime::{self, Instant};
+use crate::types::{InodeId, overlap};
 
 /// Longest wait for a drop. The kernel may have to send another request for it, and cannot queue that while
 /// many asynchronous writes are waiting.
 const DROP_PATIENCE: Duration = Duration::from_secs(5);
+/// The same for a write through the page cache, which may keep its last page locked until the answer.
+const CACHED_PATIENCE: Duration = Duration::from_millis(100);
+/// Maximum number of noted reads. Older ones are merged.
+const READS_MAX: usize = 64;
 /// Maximum number of dropped ranges: more than writes overtake a request that the kernel has queued.
 const DROPPED_MAX: usize = 256;
 
@@ -35,8 +41,18 @@ pub(in crate::fs) struct MappedWrites {
     writes: Mutex<Vec<Range<u64>>>,
     /// Written ranges whose pages the kernel has not filled since their drop, the oldest first.
     dropped: Mutex<VecDeque<Range<u64>>>,
+    /// The reads of pages since the last write through the page cache.
+    reads: Mutex<Vec<PageRead>>,
     /// Held while the mount stores pages that the kernel has written back.
     pub(in crate::fs) storing: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug)]
+struct PageRead {
+    /// 0 stands for any thread.
+    thread: u32,
+    range: Range<u64>,
+    at: Instant,
 }
 
 /// A write(2) in progress.
@@ -63,6 +79,30 @@ impl MappedWrites {
             .fold(vec![range], |parts, write| parts.iter().flat_map(|part| around(part, write)).collect())
     }
 
+    /// Notes that `thread` is about to get pages.
+    pub(in crate::fs) fn note_read(&self, thread: u32, range: Range<u64>) {
+        let mut reads = self.reads.lock();
+        let mut read = PageRead { thread, range, at: runtime::now() };
+        if reads.len() >= READS_MAX {
+            read.thread = 0;
+            for PageRead { range, .. } in reads.drain(..) {
+                read.range = read.range.start.min(range.start)..read.range.end.max(range.end);
+            }
+        }
+        reads.push(read);
+    }
+
+    /// Notes that the pages are gone which were read before `began`.
+    pub(in crate::fs) fn forget_reads(&self, began: Instant) {
+        self.reads.lock().retain(|read| read.at >= began);
+    }
+
+    /// True if another thread than `writer` may have read pages of `range` that lack its write.
+    fn take_reads(&self, writer: u32, range: &Range<u64>) -> bool {
+        let reads = std::mem::take(&mut *self.reads.lock());
+        reads.iter().any(|read| (read.thread == 0 || read.thread != writer) && overlap(&read.range, range))
+    }
+
     /// Notes that the kernel may have the pages that `range` touches.
     pub(in crate::fs) fn filled(&self, range: Range<u64>) {
         let mut ranges = self.dropped.lock();
@@ -79,14 +119,7 @@ impl WriteInProgress<'_> {
         inode: InodeId,
         dropping: impl Future<Output = Result<(), Errno>>,
     ) {
-        {
-            let mut ranges = self.of.dropped.lock();
-            let excess = ranges.len().saturating_sub(DROPPED_MAX);
-            ranges.drain(..excess);
-            ranges.push_back(self.range.clone());
-        }
-        self.is_dropping = true;
-        self.is_dropping = !matches!(runtime::timeout(DROP_PATIENCE, dropping).await, Ok(Ok(())));
+        self.drop_pages(DROP_PATIENCE, dropping).await;
         if self.is_dropping {
             logs::warn!(
                 inode = inode.0,
@@ -94,6 +127,28 @@ impl WriteInProgress<'_> {
                 "a memory mapping may show old bytes: the kernel did not drop the page after a write"
             );
         }
+    }
+
+    /// As [`WriteInProgress::end`], for a write of `thread` through the page cache.
+    pub(in crate::fs) async fn end_cached(
+        mut self,
+        thread: u32,
+        dropping: impl Future<Output = Result<(), Errno>>,
+    ) {
+        if self.of.take_reads(thread, &self.range) {
+            self.drop_pages(CACHED_PATIENCE, dropping).await;
+        }
+    }
+
+    async fn drop_pages(&mut self, patience: Duration, dropping: impl Future<Output = Result<(), Errno>>) {
+        {
+            let mut ranges = self.of.dropped.lock();
+            let excess = ranges.len().saturating_sub(DROPPED_MAX);
+            ranges.drain(..excess);
+            ranges.push_back(self.range.clone());
+        }
+        self.is_dropping = true;
+        self.is_dropping = !matches!(runtime::timeout(patience, dropping).await, Ok(Ok(())));
     }
 }
 
@@ -122,6 +177,15 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn a_cached_write_drops_only_pages_that_another_thread_has_just_read() {
+        let mapped = MappedWrites::default();
+        for (reader, read, drops) in [(7, 0..4096, false), (8, 4096..8192, false), (8, 0..4096, true)] {
+            mapped.note_read(reader, read);
+            assert_eq!([(); 2].map(|()| mapped.take_reads(7, &(10..20))), [drops, false]);
+        }
+    }
 
     #[test]
     fn a_page_is_stored_around_the_writes_in_progress() {
