@@ -289,6 +289,9 @@ impl Workarounds {
         let len = u32::try_from(write.data.len()).map_err(|_| Errno::INVAL)?;
         let _arrived = open.kernel.fills.writing_back();
         self.pinned_reads.written_back(open.file.inode());
+        // The kernel may have cleared the page behind its size, which a write raises only when it returns.
+        let end = write.range().end.next_multiple_of(rustix::param::page_size() as u64);
+        open.kernel.mapped_writes.note_read(0, write.range().end..end);
         let _storing = open.kernel.mapped_writes.storing.lock().await;
         let index = |at: u64| usize::try_from(at - write.offset).expect("within the request");
         let mut answer = Ok(Answer::Written(len));
