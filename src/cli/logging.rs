@@ -1,6 +1,5 @@
 //! What every process sets up first: its log, its panic hook, its limit of open files.
 
-use std::fs::OpenOptions;
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -144,7 +143,7 @@ pub(super) fn start_to(global: &Global, level: &str, file: Option<&Path>) -> Res
     let (mut output, ansi) = match file {
         None => (Output::new(super::progress::Stderr, global.log_format), io::stderr().is_terminal()),
         Some(path) => {
-            let opened = OpenOptions::new().create(true).append(true).open(path);
+            let opened = crate::runtime::private::append(path);
             let file = opened.map_err(|e| format!("cannot write the log to {}: {e}", path.display()))?;
             (Output::new(file, global.log_format), false)
         }

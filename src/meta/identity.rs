@@ -35,7 +35,7 @@ use crate::types::{ClusterId, Level, LevelRange, NodeId};
 const FILE: &str = "pohmelfs-meta";
 const DUPLICATE: &str = "pohmelfs-meta.mirror";
 /// The order in which the copies are written.
-const COPIES: [&str; 2] = [DUPLICATE, FILE];
+pub(super) const COPIES: [&str; 2] = [DUPLICATE, FILE];
 const TEMP: &str = "pohmelfs-meta.tmp";
 const MAGIC: [u8; 8] = *b"PMFSMETA";
 const VERSION: u32 = 1;
@@ -97,6 +97,7 @@ impl Identity {
                      the disk that belongs there"
                 ));
             }
+            disk.close_to_others(dir);
             let told = Told { node, cluster: None, level: Level::SERVED };
             let new = Self { disk, dir: dir.to_owned(), told };
             new.write()?;
@@ -108,7 +109,10 @@ impl Identity {
                  the node id"
             )),
             Ok(Told { level, .. }) if !levels.has(level) => refused(levels.unknown(level)),
-            Ok(told) => Ok(Self { disk, dir: dir.to_owned(), told }),
+            Ok(told) => {
+                disk.close_to_others(dir);
+                Ok(Self { disk, dir: dir.to_owned(), told })
+            }
             Err(problem) => refused(format!("{FILE} {problem}")),
         }
     }

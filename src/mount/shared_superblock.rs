@@ -56,7 +56,7 @@ impl StartTurn {
     pub(super) async fn wait() -> Option<Self> {
         let open = || {
             make_own(Path::new(ROOT_SOCKETS))?;
-            File::options().create(true).append(true).open(Path::new(ROOT_SOCKETS).join("mounting.lock"))
+            runtime::private::append(&Path::new(ROOT_SOCKETS).join("mounting.lock"))
         };
         let given_up = |error: io::Error| {
             logs::warn!(%error, "cannot take the mount lock: mounts that start at the same time may become separate filesystems");

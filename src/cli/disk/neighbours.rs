@@ -74,7 +74,7 @@ pub(super) fn renew_metadata(
         ));
         return Ok(());
     }
-    let made = DirBuilder::new().mode(0o750).create(directory);
+    let made = DirBuilder::new().mode(0o700).create(directory);
     made.and_then(|()| lchown(directory, Some(user), Some(group)))
         .and_then(|()| File::open(disk)?.sync_all())
         .map_err(cannot("make", directory))?;

@@ -73,7 +73,7 @@ impl NewDirectory {
         }
         let new = match found {
             None => {
-                DirBuilder::new().mode(0o750).create(path).map_err(cannot("make", path))?;
+                DirBuilder::new().mode(0o700).create(path).map_err(cannot("make", path))?;
                 Self::Made(path.clone())
             }
             Some(found) if found.uid() != user && names.iter().all(|name| name.ends_with("lost+found")) => {

@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::io::IsTerminal;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -119,10 +120,10 @@ impl Trial {
     fn start_missing(&mut self) -> Result<(), Failure> {
         for process in self.processes.iter_mut().filter(|process| process.id().is_none()) {
             let [log, pid] = ["log", "pid"].map(|ending| self.dir.file(&process.server.name, ending));
-            process.command.stderr(
-                fs::File::options().create(true).append(true).open(&log).map_err(cannot("write", &log))?,
-            );
-            fs::write(&pid, format!("{}\n", process.start()?)).map_err(cannot("write", &pid))?;
+            process.command.stderr(runtime::private::append(&log).map_err(cannot("write", &log))?);
+            let line = format!("{}\n", process.start()?);
+            let file = runtime::private::file().write(true).create(true).truncate(true).open(&pid);
+            file.and_then(|mut file| file.write_all(line.as_bytes())).map_err(cannot("write", &pid))?;
         }
         Ok(())
     }

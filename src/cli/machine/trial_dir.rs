@@ -45,15 +45,14 @@ impl TrialDir {
         let named = given.unwrap_or(&temporary);
         let path: PathBuf = std::path::absolute(named).map_err(cannot("use", named))?.components().collect();
         let is_temporary = given.is_none();
-        let mode = if is_temporary { 0o700 } else { 0o777 };
+        let mode = if is_temporary { 0o700 } else { 0o755 };
         fs::DirBuilder::new()
             .recursive(!is_temporary)
             .mode(mode)
             .create(&path)
             .map_err(cannot("make the directory", &path))?;
         let file = path.join("try.pid");
-        let mut lock =
-            File::options().create(true).append(true).open(&file).map_err(cannot("write", &file))?;
+        let mut lock = runtime::private::append(&file).map_err(cannot("write", &file))?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::Error(error)) => return Err(cannot("lock", &file)(error)),

@@ -4,7 +4,7 @@
 //! The child is a new process, not a fork, because a process with threads cannot be forked safely. The parent
 //! starts the child before it starts any threads.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -94,9 +94,9 @@ pub(super) fn tell(outcome: &MountOutcome) {
 
 fn open(path: &Path) -> std::io::Result<File> {
     if let Some(dir) = path.parent() {
-        std::fs::create_dir_all(dir)?;
+        crate::runtime::private::dir().recursive(true).create(dir)?;
     }
-    OpenOptions::new().create(true).append(true).open(path)
+    crate::runtime::private::append(path)
 }
 
 fn default_log(dir: &Path) -> PathBuf {

@@ -8,12 +8,13 @@
 //! start finds all later lines behind the bookmark, even if their file was renamed.
 
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use crate::client::Cursor;
+use crate::runtime::private;
 
 /// More than a torn line and a whole one take, with the longest paths.
 const TAIL_LEN: u64 = 4 << 20;
@@ -54,7 +55,7 @@ fn beside(path: &Path, ending: &str) -> PathBuf {
 
 /// The log has the names in all directories, so only its owner may read it.
 fn open(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(path)
+    private::file().create(true).read(true).append(true).open(path)
 }
 
 fn byte_at(file: &File, offset: u64) -> io::Result<u8> {
@@ -204,7 +205,7 @@ impl LogFile {
     fn save(&mut self, bookmark: Bookmark) -> io::Result<()> {
         if self.saved != Some(bookmark) {
             let new = beside(&self.path, ".cursor.new");
-            let mut file = File::create(&new)?;
+            let mut file = private::file().write(true).create(true).truncate(true).open(&new)?;
             file.write_all(bookmark.text().as_bytes())?;
             file.sync_data()?;
             fs::rename(new, beside(&self.path, ".cursor"))?;

@@ -185,7 +185,7 @@ impl Directory {
         self.io_pool.run(patience, move || work(&*files.disk, &files.path))
     }
 
-    /// Takes the lock of the directory, unless this process has it already.
+    /// Takes the lock of the directory, unless this process has it already, and closes it to other users.
     ///
     /// # Errors
     /// `WouldBlock` if another process has the lock, `TimedOut` if the directory is silent; otherwise the
@@ -194,7 +194,9 @@ impl Directory {
         let locked = self.take_lock();
         // A watchdog that is late may still get the lock.
         self.is_locked.store(locked.as_ref().err().is_none_or(is_silence), Relaxed);
-        locked
+        locked?;
+        let closed = self.call(BLOCK_PATIENCE, |disk, path| disk.close_to_others(path));
+        closed.map_err(|Silent| io::ErrorKind::TimedOut.into())
     }
 
     fn take_lock(&self) -> io::Result<()> {

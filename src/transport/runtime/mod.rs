@@ -26,6 +26,7 @@ mod heap;
 mod local;
 mod pace;
 mod pages;
+pub mod private;
 mod process;
 mod random;
 mod rounds;

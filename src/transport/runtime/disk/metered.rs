@@ -138,6 +138,7 @@ impl Disk for MeteredDisk {
         unlink(path: &Path) -> io::Result<()>;
         make_dir(path: &Path) -> io::Result<()>;
         make_dirs(path: &Path) -> io::Result<()>;
+        close_to_others(dir: &Path) -> ();
         remove_tree(path: &Path) -> io::Result<()>;
         sync_dir(path: &Path) -> io::Result<()>;
         syncs_together(one: &Path, other: &Path) -> bool;

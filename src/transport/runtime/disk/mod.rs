@@ -266,6 +266,9 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// Any I/O error.
     fn make_dir(&self, path: &Path) -> io::Result<()>;
 
+    /// Keeps other users out of a server's directory, which an operator may have made. A failure is logged.
+    fn close_to_others(&self, _dir: &Path) {}
+
     /// Makes a directory and its missing parents. Afterwards their names are durable.
     ///
     /// # Errors

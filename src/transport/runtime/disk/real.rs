@@ -1,7 +1,8 @@
 //! The disks of this machine.
 //!
-//! Holds: each call costs its system calls and nothing more. Not here: what a call promises (`super`), and
-//! how large writes and reads bypass the page cache (`direct`).
+//! Holds: each call costs its system calls and nothing more. New files and directories are closed to other
+//! users. Not here: what a call promises (`super`), and how large writes and reads bypass the page cache
+//! (`direct`).
 
 use std::fs;
 use std::io::{self, Write};
@@ -14,6 +15,7 @@ use rustix::fs::{Advice, fadvise};
 
 use super::write_through::Through;
 use super::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, Way, direct, padded};
+use crate::runtime::private;
 
 /// The file in which the kernel gives the id of the current boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -180,7 +182,7 @@ fn is_of_type(path: &Path, types: &[&[u64]]) -> bool {
 
 impl Disk for RealDisk {
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
+        let file = private::file().read(true).write(true).create(true).truncate(true).open(path)?;
         Ok(Box::new(RealFile::from(file)))
     }
 
@@ -201,7 +203,14 @@ impl Disk for RealDisk {
     }
 
     fn make_dir(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir(path)
+        private::dir().create(path)
+    }
+
+    fn close_to_others(&self, dir: &Path) {
+        // A filesystem without permissions, such as CIFS, must still be usable.
+        if let Err(error) = private::close_dir(dir) {
+            logs::warn!(dir = %dir.display(), %error, "other users may read this directory: set its mode to 700");
+        }
     }
 
     fn remove_tree(&self, path: &Path) -> io::Result<()> {
@@ -285,7 +294,7 @@ impl Disk for RealDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
-        let file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+        let file = private::file().write(true).create(true).truncate(false).open(path)?;
         // `File::try_lock` would drop the error number, which the watchdog passes on.
         rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive)?;
         Ok(Box::new(RealLock(file)))
