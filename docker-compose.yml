@@ -163,6 +163,8 @@ services:
     environment:
       POHMELFS_CLUSTER: meta-1:7000,meta-2:7000,meta-3:7000
       POHMELFS_KEY: /keys/admin.key
+      # The port is published only on the host's loopback interface.
+      POHMELFS_ALLOW_HTTP: "true"
     ports:
       - "127.0.0.1:${POHMELFS_S3_PORT:-9000}:8000"
     volumes:

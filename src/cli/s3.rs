@@ -44,16 +44,25 @@ pub(super) struct S3Args {
     /// The private key of the certificate
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
+    /// Serve plain HTTP beyond loopback, as behind a load balancer that ends TLS
+    #[arg(long, env = "POHMELFS_ALLOW_HTTP", value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(
+        default_value = "false",
+        default_missing_value = "true",
+        hide_default_value = true,
+        hide_possible_values = true
+    )]
+    #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
+    allow_http: bool,
     /// Abort multipart uploads that receive no part for this long
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = expiry, hide_short_help = true)]
     upload_expiry: Duration,
     /// Memory limit for transfers [default: 1GiB, at most half of the memory]
     #[arg(long, value_name = "SIZE", value_parser = memory, hide_short_help = true)]
     memory: Option<usize>,
-    /// Who may use a new object or bucket with the ACL `private`: the users that its directory allows, or
-    /// only its owner. rclone sends this ACL by default
-    #[arg(long, value_name = "WHO", default_value = "directory", value_parser = ["directory", "owner"], hide_short_help = true)]
-    private_acl: String,
+    /// Has no effect: the ACL `private` is always honoured
+    #[arg(long = "private-acl", value_name = "WHO", value_parser = ["directory", "owner"], hide = true)]
+    _private_acl: Option<String>,
     /// Let the owners of the buckets in this directory, such as /, open them to anonymous reading
     #[arg(long, value_name = "DIR", value_parser = directory)]
     public_buckets: Option<Box<[Name]>>,
@@ -67,6 +76,20 @@ pub(super) struct S3Args {
     /// The process id of the parent, set by `serve` and `try`. The gateway stops when the parent ends
     #[arg(long, env = "POHMELFS_PARENT", hide = true, value_name = "PID")]
     pub(super) parent: Option<i32>,
+}
+
+impl S3Args {
+    /// Fails if other machines would get objects without TLS, and nobody has asked for that.
+    pub(super) fn require_tls(&self) -> Result<(), Failure> {
+        if self.tls_cert.is_some() || self.allow_http || self.listen.ip().to_canonical().is_loopback() {
+            return Ok(());
+        }
+        Err(Failure::usage(format!(
+            "the gateway would serve {} without TLS: give --tls-cert and --tls-key, or --allow-http if the network is \
+             trusted. In [s3], these are `tls_cert`, `tls_key` and `allow_http = \"true\"`",
+            self.listen
+        )))
+    }
 }
 
 fn domain(text: &str) -> Result<String, &'static str> {
@@ -98,6 +121,7 @@ fn memory(text: &str) -> Result<usize, &'static str> {
 
 pub(super) fn run(global: &Global, args: &S3Args) -> Result<ExitCode, Failure> {
     logging::start(global, "info").map_err(Failure::usage)?;
+    args.require_tls()?;
     logging::raise_file_limit();
     forbid_core_files()?;
     run_to_end(super::runtime(global)?, Box::pin(serve(global, args.clone())))
@@ -128,7 +152,7 @@ async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
     if args.parent.is_some() {
         await_use(global).await?;
     }
-    let S3Args { listen, domain, tls_cert, tls_key, upload_expiry, memory, private_acl, .. } = args;
+    let S3Args { listen, domain, tls_cert, tls_key, upload_expiry, memory, .. } = args;
     let memory = memory.unwrap_or_else(|| crate::config::resources::share(1 << 30, 2).max(16 << 20));
     // Fewer blocks in flight than usual, because clients of S3 open several connections for one object.
     let options = ClientOptions {
@@ -157,7 +181,6 @@ async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
             domain,
             tls: tls_cert.zip(tls_key),
             upload_expiry,
-            closes_private: private_acl == "owner",
             public_buckets: args.public_buckets.map(Vec::from),
             are_disks_encrypted: args.disks.eq_ignore_ascii_case("encrypted"),
             lifecycle_day: args.lifecycle_day,
@@ -172,4 +195,24 @@ async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
     .await;
     client.close().await;
     served
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_http_beyond_loopback_must_be_asked_for() {
+        let serves =
+            |flags: &str| S3Args::parse_from(format!("s3 {flags}").split_whitespace()).require_tls().is_ok();
+        for flags in [
+            "",
+            "--listen=[::1]:1",
+            "--listen=[::]:1 --allow-http",
+            "--listen=[::]:1 --tls-cert=c --tls-key=k",
+        ] {
+            assert!(serves(flags), "{flags}");
+        }
+        assert!(!serves("--listen=0.0.0.0:1") && !serves("--listen=192.0.2.1:1 --allow-http=false"));
+    }
 }

@@ -18,6 +18,8 @@ use super::signals::Stop;
 use super::{Failure, Global, ServeArgs, logging, text, threads};
 use crate::config::{self, Source};
 use crate::http::{HttpOptions, HttpServer};
+use crate::meta::keyless;
+use crate::runtime::disk::RealDisk;
 #[cfg(any(debug_assertions, feature = "simulation"))]
 use crate::types::Level;
 use crate::types::{LevelRange, NodeId};
@@ -56,6 +58,7 @@ pub(super) fn meta(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failur
     #[cfg(any(debug_assertions, feature = "simulation"))]
     let config = pretend(config)?;
     let founding = config::Founding::load(&source(args)).map_err(Failure::usage)?;
+    keyless::admit(&RealDisk, &config).map_err(Failure::usage)?;
     let start = move |config, key| roles::start_meta(config, args.config.clone(), founding, key);
     serve_as!(ServerRole::Meta, start, config, global, args)
 }

@@ -84,6 +84,16 @@ fn check_listen(key: &str, value: &str, port_0: bool) -> Result<(), ConfigError>
     }
 }
 
+/// True if only this machine can connect to a server that listens at `listen`.
+#[must_use]
+pub fn is_loopback(listen: &str) -> bool {
+    listen.parse().is_ok_and(|address: std::net::SocketAddr| address.ip().to_canonical().is_loopback())
+}
+
+/// Why a server that has demanded keys does not start without one.
+pub const KEY_IS_MISSING: &str = "this server has demanded keys so far, and would now let in everybody who reaches it: set \
+    `key_file` again, or set `allow_keyless = true`";
+
 /// True for a wildcard address (0.0.0.0 or `[::]`). If other machines were given this address, each of them
 /// would connect to itself.
 fn is_everywhere(listen: &str) -> bool {

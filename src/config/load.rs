@@ -27,8 +27,20 @@ pub const ENV_PREFIX: &str = "POHMELFS_";
 
 /// Variables that begin with [`ENV_PREFIX`] but are not configuration keys. A test in `cli` compares this
 /// list with the variables that the command line reads.
-const ENV_RESERVED: &[&str] =
-    &["cluster", "http", "bin", "log", "log_format", "threads", "config", "pretend", "parent", "key", "keys"];
+const ENV_RESERVED: &[&str] = &[
+    "cluster",
+    "http",
+    "bin",
+    "log",
+    "log_format",
+    "threads",
+    "config",
+    "pretend",
+    "parent",
+    "key",
+    "keys",
+    "allow_http",
+];
 
 /// The sources of a configuration. Flags win over the environment, and the environment wins over the file.
 #[derive(Clone, Debug, Default)]

@@ -163,10 +163,14 @@ impl Machine {
         }))
     }
 
-    /// Returns this configuration with `file` as the key file of its servers.
+    /// Returns this configuration with `file` as the key file of its servers. An empty path asks for a
+    /// cluster without keys.
     #[must_use]
     pub fn with_key(mut self, file: &Path) -> Self {
-        self.meta.iter_mut().for_each(|meta| meta.key_file = file.to_owned());
+        if let Some(meta) = &mut self.meta {
+            meta.key_file = file.to_owned();
+            meta.allow_keyless |= file.as_os_str().is_empty() && !super::is_loopback(&meta.listen);
+        }
         self.data.iter_mut().chain(&mut self.fast).for_each(|data| data.key_file = file.to_owned());
         self
     }

@@ -54,7 +54,8 @@ pub struct MetaConfig {
     #[serde(default)]
     #[schema(value_type = String)]
     pub key_file: PathBuf,
-    /// Also talk to clients and servers without a key, while a running cluster switches to TLS.
+    /// Talk to clients and servers without a key, as while a cluster switches to TLS. Beyond loopback, a new
+    /// cluster needs this or `key_file`.
     #[serde(default)]
     pub allow_keyless: bool,
     /// Where this server keeps its log, snapshots and database.

@@ -8,11 +8,12 @@ use super::load::{Source, path_of};
 use super::parts::{PartedFile, S3};
 use super::{ConfigError, keys, units};
 
-const KEYS: [&str; 9] = [
+const KEYS: [&str; 10] = [
     "listen",
     "domain",
     "tls_cert",
     "tls_key",
+    "allow_http",
     "upload_expiry",
     "memory",
     "private_acl",

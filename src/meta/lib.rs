@@ -34,6 +34,7 @@ mod failover;
 mod full_disks;
 pub mod identity;
 mod jobs;
+pub mod keyless;
 mod leader;
 mod leading;
 mod lock_waits;

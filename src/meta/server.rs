@@ -104,9 +104,11 @@ impl MetaServer {
         let directory = config.directory.clone();
         runtime::blocking("room-to-start", move || room_to_start(&*looked_at, &directory)).await?;
         let claimed = disk.clone();
-        let directory = config.directory.clone();
-        let levels = config.program.levels;
-        let claim = move || Identity::claim(claimed, &directory, node, levels);
+        let own = config.clone();
+        let claim = move || {
+            let identity = Identity::claim(claimed.clone(), &own.directory, node, own.program.levels)?;
+            super::keyless::remember(&*claimed, &own).map(|()| identity)
+        };
         let mut identity = runtime::blocking("claim-directory", claim).await?;
         let mut hello = hello_of(&config);
         // Name the cluster in the hello from the beginning, so that a peer of another cluster neither takes

@@ -30,7 +30,7 @@ use crate::types::objects::{
     Body, EMPTIED, Expect, KEY_LEN_MAX, Note, Notes, ObjectUpdate, Put, SOURCES_MAX, Source, Trail, UMASK,
     UPLOADS, flags_in,
 };
-use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Name, NameError, ROOT_INODE};
+use crate::types::{Access, Attr, Cred, FileKind, FsError, InodeId, Name, NameError, ROOT_INODE};
 
 /// Mounts show snapshots under this name, unless a real entry has it.
 const SNAPSHOTS: &[u8] = b".snapshot";
@@ -110,8 +110,15 @@ pub(crate) enum Acl {
 }
 
 impl Acl {
+    /// The ACL that admits the owners of the object and of its bucket.
+    pub(crate) const FOR_BUCKET_OWNER: &str = "bucket-owner-full-control";
+
     pub(crate) fn named(name: Option<&str>) -> Self {
-        [Self::Private, Self::Public].into_iter().find(|acl| acl.name() == name).unwrap_or(Self::Usual)
+        match name {
+            Some("private" | Self::FOR_BUCKET_OWNER) => Self::Private,
+            Some("public-read") => Self::Public,
+            _ => Self::Usual,
+        }
     }
 
     pub(crate) const fn name(self) -> Option<&'static str> {
@@ -472,6 +479,9 @@ impl Bucket {
             Code::NoSuchUpload.unless(!is_completed, "the upload has been completed")?;
             look.admit_lock(lock)?;
             let mut expect = look.admit(conditions)?;
+            if acl == Acl::Private {
+                Box::pin(self.require_own_result(&look)).await?;
+            }
             let (parent, depth) = look.parent();
             if only_replaces {
                 look.replaceable()?;
@@ -504,6 +514,24 @@ impl Bucket {
             contest.lose(&look).await?;
             look = self.look(look.key, &[], false).await?;
         }
+    }
+
+    /// Refuses a private object that would belong to another user. A directory keeps its owner, and so does
+    /// a file that the caller may write.
+    async fn require_own_result(&self, look: &Look) -> Result<()> {
+        let cred = self.client.cred();
+        let Some(old) = look.end().filter(|old| !cred.is_root() && old.uid != cred.uid) else {
+            return Ok(());
+        };
+        let keeps_owner = look.key.is_dir
+            || match self.client.access(old.inode, Access::WRITE).await {
+                Err(error) if error.fs() == Some(FsError::Denied) || is_outdated(&error) => false,
+                allowed => allowed.map(|_| true)?,
+            };
+        Code::AccessDenied.unless(
+            !keeps_owner,
+            "the object would stay another user's, and so cannot be private: send no ACL, or delete it first",
+        )
     }
 
     /// Stores the ETag of a file that a mount wrote, before it becomes noncurrent and so would get another.

@@ -17,8 +17,6 @@ pub struct Options {
     pub tls: Option<(PathBuf, PathBuf)>,
     /// An upload that gets no part for so long is removed.
     pub upload_expiry: Duration,
-    /// True if the ACL `private` closes a new object or bucket to all but its owner.
-    pub closes_private: bool,
     /// The directory whose buckets may be opened to requests without a signature.
     pub public_buckets: Option<Vec<Name>>,
     /// True if the operator declares that the disks of all servers are encrypted.

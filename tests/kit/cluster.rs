@@ -245,6 +245,8 @@ impl Cluster {
         );
         if shape.has_keys {
             head += &format!("key_file = {:?}\n", keyed::file(self.root(), &keyed::usual(KeyRole::Server)));
+        } else if !node.address.starts_with("127.") {
+            head += "allow_keyless = true\n";
         }
         match node.role {
             ServerRole::Meta => {

@@ -179,7 +179,9 @@ await on host3 'pohmelfs fs cat /file | cmp - file'
 . "$root/tests/package/replace.sh"
 
 step "servers without keys say that they are open"
-for host in host2 host3; do on "$host" 'sed -i /^key_file/d /etc/pohmelfs/pohmelfs.toml; systemctl restart pohmelfs'; done
+for host in host2 host3; do
+    on "$host" 'sed -i "s/^key_file.*/allow_keyless = true/" /etc/pohmelfs/pohmelfs.toml; systemctl restart pohmelfs'
+done
 await says host3 'pohmelfs status' 'data-2, data-3: '
 says host3 'pohmelfs status' 'no-keys'
 says host3 'journalctl -u pohmelfs' 'no-keys'

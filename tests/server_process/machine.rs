@@ -438,3 +438,18 @@ fn keys_are_made_by_the_authority_beside_the_key_of_the_caller() {
     folder.refused("keys client tv", 2, "--dir");
     assert!(folder.done("keys client tv --key trial/admin.key").contains("trial/tv.key"));
 }
+
+#[test]
+fn beyond_loopback_nothing_is_served_without_tls_unless_that_was_asked_for() {
+    let folder = Folder::new();
+    let dir = folder.0.path().display();
+    folder.done(&format!("init --hosts a --no-keys --meta-dir {dir} --data-dirs {dir}"));
+    folder.done("meta --check --config a.toml");
+    for command in ["meta --check --config a.toml", "config check a.toml"] {
+        folder.refused(&format!("{command} --set meta.allow_keyless=false"), 2, "set `key_file`");
+    }
+    let check = "config check a.toml --set s3.listen=0.0.0.0:9000";
+    folder.refused(check, 2, "without TLS");
+    folder.done(&format!("{check} --set s3.allow_http=true"));
+    assert!(folder.command(check).env("POHMELFS_ALLOW_HTTP", "1").output().unwrap().status.success());
+}

@@ -14,6 +14,8 @@ use super::{files, gateway};
 use crate::cli::keys::own::of_server;
 use crate::cli::{Failure, Global, logging, text};
 use crate::config::{Detail, Machine, Plan, STATE_DIRECTORY, fast};
+use crate::meta::keyless;
+use crate::runtime::disk::RealDisk;
 
 const EXAMPLE_HEADER: &str = "\
 # A cluster of one machine, which only that machine reaches:
@@ -76,6 +78,7 @@ pub(in crate::cli) fn run(global: &Global, args: &ConfigArgs) -> Result<ExitCode
             let mut values = json!(machine);
             let mut text = understood(&machine);
             if let Some(settings) = gateway::settings(file.as_ref().unwrap_or(&source.config), &source.set)? {
+                gateway::check(&settings)?;
                 let lines = String::from_iter(
                     settings.iter().map(|(key, value)| format!("{key} = {}\n", json!(value))),
                 );
@@ -103,6 +106,10 @@ pub(in crate::cli) fn run(global: &Global, args: &ConfigArgs) -> Result<ExitCode
 
 /// Loads the key of each server, as its start would.
 fn check_keys(machine: &Machine) -> Result<(), Failure> {
+    if let Some(meta) = &machine.meta {
+        keyless::admit(&RealDisk, meta)
+            .map_err(|why| Failure::usage(format!("{} cannot start: {why}", meta.name)))?;
+    }
     for server in machine.servers() {
         // The file belongs to the user of the service, so another user learns nothing from a refusal.
         if rustix::fs::access(&server.key_file, Access::READ_OK) == Err(Errno::ACCESS) {

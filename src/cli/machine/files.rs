@@ -4,7 +4,7 @@
 //! record of a cluster's disks. It may gain servers.
 
 use std::io::Write;
-use std::os::unix::fs::{MetadataExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
 use crate::cli::Failure;
@@ -60,7 +60,12 @@ fn require_same(file: &Path, machine: &Machine, founding: &Founding) -> Result<(
     let source = Source { file: Some(file.to_owned()), ..Source::default() };
     // A stored file may lack `pack_after`, and stays without it.
     let is_same = |there| Founding { pack_after: founding.pack_after, ..there } == *founding;
-    match Machine::load(&source).map(|there| Machine { fast: None, ..there }) {
+    // A stored file without keys may lack `allow_keyless`.
+    let completed = |there: Machine| {
+        let is_keyless = there.servers().all(|server| server.key_file.as_os_str().is_empty());
+        if is_keyless { there.with_key(Path::new("")) } else { there }
+    };
+    match Machine::load(&source).map(|there| completed(Machine { fast: None, ..there })) {
         Ok(there) if there == loaded && Founding::load(&source).is_ok_and(is_same) => Ok(()),
         _ => Err(Failure::new(format!(
             "{} exists with other contents: edit it, or move it away; nothing was changed",
@@ -94,7 +99,8 @@ pub(super) fn save(draft: &Draft) -> Result<(), Failure> {
             std::path::absolute(&draft.path)
         }?;
         let folder = file.parent().unwrap_or(&file);
-        std::fs::create_dir_all(folder)?;
+        // A configuration has no secret, and the commands of all users find the cluster in it.
+        std::fs::DirBuilder::new().recursive(true).mode(0o755).create(folder)?;
         let locked = std::fs::File::open(folder)?;
         // `pohmelfs disk` takes the same lock. NFS cannot lock a directory, and the comparison works without.
         let _ = rustix::fs::flock(&locked, rustix::fs::FlockOperation::LockExclusive);
@@ -102,7 +108,7 @@ pub(super) fn save(draft: &Draft) -> Result<(), Failure> {
             return Err(std::io::Error::other("it has changed meanwhile: repeat the command"));
         }
         let new = folder.join(format!(".pohmelfs-{:x}.new", crate::runtime::random_u64()));
-        let mut opened = std::fs::File::create_new(&new)?;
+        let mut opened = std::fs::File::options().write(true).create_new(true).mode(0o644).open(&new)?;
         let mut fill = || {
             if draft.stored.is_some() {
                 let old = file.metadata()?;

@@ -38,6 +38,11 @@ pub(super) fn settings(file: &Path, set: &[(String, String)]) -> Result<Option<G
     }
 }
 
+/// Fails if the gateway would refuse to start. `serve` does not ask, because the servers must start anyway.
+pub(super) fn check(settings: &GatewaySettings) -> Result<(), Failure> {
+    S3Args::try_parse_from(words(settings)).map_err(Failure::usage)?.require_tls()
+}
+
 fn words(settings: &GatewaySettings) -> impl Iterator<Item = String> {
     let flags = settings.iter().map(|(key, value)| format!("--{}={value}", key.replace('_', "-")));
     std::iter::once("s3".to_owned()).chain(flags)

@@ -64,10 +64,20 @@ impl Call<'_> {
 
     /// The ACL of what the request makes.
     pub(super) fn acl(&self) -> Acl {
-        match Acl::named(self.request.header(head::ACL)) {
-            Acl::Private if !self.options.closes_private => Acl::Usual,
-            acl => acl,
+        Acl::named(self.request.header(head::ACL))
+    }
+
+    /// Checks that the ACL can be set on a file of the user `owner`. A mode admits only one user besides
+    /// root, so `bucket-owner-full-control` works only where it means the same as `private`.
+    pub(super) fn admit_acl(&self, look: &Look, owner: u32) -> Result<()> {
+        if self.request.header(head::ACL) == Some(Acl::FOR_BUCKET_OWNER)
+            && ![0, owner].contains(&look.bucket().uid)
+        {
+            return Err(Error::not_offered(
+                "bucket-owner-full-control in the bucket of another user: send no ACL",
+            ));
         }
+        Ok(())
     }
 
     /// Checks that the operator lets the caller's buckets be public.
@@ -170,6 +180,7 @@ impl Call<'_> {
             }
         }
         look.admit(&self.conditions())?;
+        self.admit_acl(&look, self.access.uid)?;
         Ok(look)
     }
 
