@@ -4,7 +4,7 @@ import os
 import struct
 from typing import Any
 
-from world import MIB, Case, client, gateway, needs_mount, run, world
+from world import MIB, Case, client, needs_mount, run, world
 
 EVERYBODY = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers"
 
@@ -52,11 +52,11 @@ class Rights(Case):
         with self.refused("BucketAlreadyExists"):
             self.bob.create_bucket(Bucket=self.bucket)
 
-    def test_private_closes_new_objects_and_buckets_where_the_gateway_is_told_so(self) -> None:
-        self.ann.put_object(**self.at("open"), Body=b"a", ACL="private")
+    def test_private_closes_new_objects_and_buckets_or_is_refused(self) -> None:
+        ann = self.ann
+        ann.put_object(**self.at("open"), Body=b"a")
         self.assertEqual(self.grants("open"), {"4001": "FULL_CONTROL", EVERYBODY: "READ"})
-        _, url = gateway("--private-acl=owner")
-        ann = client(url, self.access_key("--uid", "4001", "--gid", "4000"))
+        ann.put_object(**self.at("dir/"), ACL="private")
         ann.put_object(**self.at("empty"), ACL="private")
         ann.copy_object(**self.at("copy"), CopySource=self.at("open"), ACL="private")
         ann.put_object(**self.at("open"), Body=bytes(5000), ACL="private")
@@ -64,13 +64,23 @@ class Rights(Case):
         at["UploadId"] = ann.create_multipart_upload(**at, ACL="private")["UploadId"]
         ann.upload_part(**at, PartNumber=1, Body=b"a")
         complete(self.ann, at)
-        for key in ["empty", "copy", "open", "parts"]:
+        for key in ["empty", "copy", "open", "parts", "dir/"]:
             self.assertEqual(self.grants(key), {"4001": "FULL_CONTROL"})
             with self.refused("AccessDenied"):
                 self.bob.get_object(**self.at(key))
         ann.put_object(**self.at("plain"))
         self.bob.head_object(**self.at("plain"))
-        client(url).create_bucket(Bucket=f"{self.bucket}-2", ACL="private")
+        self.top.chmod(0o775)
+        (self.top / "plain").chmod(0o666)
+        with self.refused("AccessDenied"):
+            self.bob.put_object(**self.at("plain"), ACL="private")
+        with self.refused("BucketAlreadyOwnedByYou"):
+            self.s3.create_bucket(Bucket=self.bucket, ACL="private")
+        ann.put_object(**self.at("owners"), ACL="bucket-owner-full-control")
+        self.assertEqual(self.grants("owners"), {"4001": "FULL_CONTROL"})
+        with self.refused("NotImplemented"):
+            self.bob.put_object(**self.at("new"), ACL="bucket-owner-full-control")
+        self.s3.create_bucket(Bucket=f"{self.bucket}-2", ACL="private")
         with self.refused("AccessDenied"):
             self.bob.list_objects_v2(Bucket=f"{self.bucket}-2")
 

@@ -12,7 +12,7 @@ import unittest
 from typing import Any
 
 from test_requests import code, send
-from test_rights import complete
+from test_rights import EVERYBODY, complete
 from world import MIB, Case, client, gateway, needs_mount, run, world
 
 CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
@@ -169,7 +169,10 @@ class Reading(Web):
         self.set_all()
         run("snapshot", "create", f"/{self.bucket}", "open")
         self.open("pub/*")
-        self.s3.put_bucket_acl(Bucket=self.bucket, ACL="bucket-owner-full-control")
+        acl = self.s3.get_bucket_acl(Bucket=self.bucket)
+        signed = [grant for grant in acl["Grants"] if "AllUsers" not in grant["Grantee"].get("URI", "")]
+        signed.append({"Grantee": {"Type": "Group", "URI": EVERYBODY}, "Permission": "READ"})
+        self.s3.put_bucket_acl(Bucket=self.bucket, AccessControlPolicy={"Owner": acl["Owner"], "Grants": signed})
         self.s3.delete_bucket_lifecycle(Bucket=self.bucket)
         self.s3.put_object_acl(**self.at("pub/c"), ACL="private")
         run("snapshot", "rollback", f"/{self.bucket}@open")

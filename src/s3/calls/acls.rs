@@ -21,7 +21,7 @@ use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::Response;
 use crate::settings::{self, Setting};
 use crate::types::object_versions::Amendment;
-use crate::types::objects::Source;
+use crate::types::objects::{Source, UMASK};
 use crate::types::{Access, Attr, Cred, FileKind, FsError, InodeId, Name, ROOT_INODE};
 use crate::{amendments, head};
 
@@ -113,8 +113,9 @@ pub(super) async fn may_change(client: &Client, dir: InodeId) -> Result<bool> {
 
 /// Sets the ACL that a header names.
 pub(super) async fn set(call: &Call<'_>) -> Result<Response> {
-    let acl = Acl::named(call.request.header(head::ACL));
+    let acl = call.acl();
     let (attr, look) = call.subject_look(&[head::PUBLIC]).await?;
+    call.admit_acl(&look, attr.uid)?;
     match acl {
         Acl::Private => return make_private(call, &attr, &look).await,
         Acl::Public => Code::AccessDenied.unless(
@@ -186,6 +187,11 @@ async fn close(call: &Call<'_>, attr: &Attr) -> Result<()> {
     Ok(())
 }
 
+/// Lets [`reopen`] open a bucket that was made private.
+pub(super) async fn note_closed(call: &Call<'_>, bucket: &Attr) -> Result<()> {
+    settings::set(&call.client, bucket, &Closed(bucket.mode | (0o77 & !UMASK), bucket.uid, bucket.gid)).await
+}
+
 /// Undoes [`close`], except for the `unwanted` bits. False, without a change, if others could not read the
 /// inode even then.
 async fn reopen(call: &Call<'_>, attr: &Attr, key: &ValidKey, unwanted: u32) -> Result<bool> {
@@ -251,9 +257,14 @@ impl Withheld {
         Ok(Self { bits: if is_by_acl { bits } else { 0 }, acl })
     }
 
-    /// Gives the bits to a public object, or else keeps them for [`reopen`]. Returns the new attributes.
+    /// Gives the bits to a public object, or else keeps them for [`reopen`]. Closes a private directory.
+    /// Returns the new attributes.
     pub(super) async fn pass_to(self, call: &Call<'_>, made: Made) -> Result<Made> {
         let attr = &made.attr;
+        // A put gives a directory only its notes.
+        if self.acl == Acl::Private && attr.kind == FileKind::Dir {
+            return close(call, attr).await.map(|()| made);
+        }
         if self.bits == 0 || attr.mode & 0o77 != 0 || call.require_owner(attr).is_err() {
             return Ok(made);
         }

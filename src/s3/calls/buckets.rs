@@ -59,9 +59,10 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     Ok(Response::xml(xml.close().add_all("ContinuationToken", next)))
 }
 
-/// As in S3's first region, making a bucket that the caller has already is no error. But that never opens
-/// it: rclone sends this request before an upload, with the ACL that is meant for the objects.
+/// As in S3's first region, making a bucket that the caller has already is no error. But that never changes
+/// its ACL: rclone sends this request before an upload, with the ACL that is meant for the objects.
 pub(super) async fn create(call: &Call<'_>, body: &mut RequestBody<'_>) -> Result<Response> {
+    const KEEPS_ACL: &str = "the bucket exists and keeps its ACL: PutBucketAcl changes that";
     let bucket = call.bucket()?;
     let name = &call.request.bucket;
     let lock =
@@ -99,6 +100,12 @@ pub(super) async fn create(call: &Call<'_>, body: &mut RequestBody<'_>) -> Resul
         Ok(look) if !is_the_callers(call, look.bucket()).await? => Err(refusal),
         found => {
             let look = found?;
+            if call.acl() == Acl::Private {
+                Code::BucketAlreadyOwnedByYou.unless(look.bucket().mode & 0o77 == 0, KEEPS_ACL)?;
+                if is_new {
+                    acls::note_closed(call, look.bucket()).await?;
+                }
+            }
             if with_lock && !look.has_lock() {
                 Code::BucketAlreadyOwnedByYou.unless(
                     is_new,
@@ -107,8 +114,7 @@ pub(super) async fn create(call: &Call<'_>, body: &mut RequestBody<'_>) -> Resul
                 Box::pin(lock_or_remove(call, look.bucket().inode)).await?;
             }
             if call.acl() == Acl::Public && !public::is_listed(call, look.bucket()).await? {
-                Code::BucketAlreadyOwnedByYou
-                    .unless(is_new, "the bucket exists and keeps its ACL: PutBucketAcl changes that")?;
+                Code::BucketAlreadyOwnedByYou.unless(is_new, KEEPS_ACL)?;
                 Box::pin(acls::set(call)).await?;
             }
             Ok(Response::empty(200).with("location", call.request.uri.path()))

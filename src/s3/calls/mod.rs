@@ -218,7 +218,7 @@ fn require_offered(request: &S3Request) -> Result<()> {
         let value = value.to_str().unwrap_or_default();
         let is_offered = match name.as_str().strip_prefix("x-amz-") {
             None | Some("checksum-mode" | "checksum-type" | "checksum-algorithm") => true,
-            Some("acl") => matches!(value, "" | "private" | "public-read" | "bucket-owner-full-control"),
+            Some("acl") => matches!(value, "" | "private" | "public-read" | Acl::FOR_BUCKET_OWNER),
             Some("server-side-encryption-bucket-key-enabled") => value.eq_ignore_ascii_case("false"),
             Some("bucket-namespace") => value == "global",
             Some("storage-class") => matches!(value, "" | "STANDARD"),
