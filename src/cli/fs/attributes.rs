@@ -1,7 +1,8 @@
 //! The owner, mode, times and extended attributes of a copy, for `put` and `get` alike.
 //!
 //! Holds: a copy is at no moment open to more users than its source. So the mode comes last, and
-//! `types/copies` decides it. Whatever is not kept is counted, and told at the end.
+//! `types/copies` decides it. Without `--preserve`, a copy also has no permission that the file which it
+//! replaces has lacked. Whatever is not kept is counted, and told at the end.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -26,6 +27,10 @@ const SETTINGS: &[u8] = b"trusted.pohmelfs.";
 /// Security modules give attributes with these beginnings to each new file.
 const LABELS: [&[u8]; 4] = [b"security.selinux", b"security.SMACK64", b"security.ima", b"security.evm"];
 
+/// The mode of a new directory until it gets its own. The sticky bit tells it from a directory that its owner
+/// has closed, so that the repetition of a killed copy may open it.
+pub(super) const UNFINISHED: u32 = 0o1700;
+
 /// The error tells what `--preserve` could not keep; the copy is safe to use all the same.
 pub(super) type Kept = Result<(), ClientError>;
 
@@ -42,12 +47,25 @@ pub struct FileAttributes {
     pub(super) xattrs: Vec<(Bytes, Bytes)>,
     /// If the file has an access list that no copy can have: the mode that is safe without that list.
     pub(super) mode_without_foreign_list: Option<u32>,
+    /// Of a source: the file whose permissions bound those of the copy.
+    #[serde(skip)]
+    replaced: Option<Box<Self>>,
 }
 
 impl From<&Attr> for FileAttributes {
     fn from(attr: &Attr) -> Self {
         let Attr { kind, mode, uid, gid, atime, mtime, .. } = *attr;
-        Self { kind, mode, uid, gid, atime, mtime, xattrs: Vec::new(), mode_without_foreign_list: None }
+        Self {
+            kind,
+            mode,
+            uid,
+            gid,
+            atime,
+            mtime,
+            xattrs: Vec::new(),
+            mode_without_foreign_list: None,
+            replaced: None,
+        }
     }
 }
 
@@ -68,7 +86,17 @@ impl From<&Metadata> for FileAttributes {
         let mode = local.mode() & MODE_BITS;
         let uid = local.uid();
         let gid = local.gid();
-        Self { kind, mode, uid, gid, atime, mtime, xattrs: Vec::new(), mode_without_foreign_list: None }
+        Self {
+            kind,
+            mode,
+            uid,
+            gid,
+            atime,
+            mtime,
+            xattrs: Vec::new(),
+            mode_without_foreign_list: None,
+            replaced: None,
+        }
     }
 }
 
@@ -91,6 +119,11 @@ impl FileAttributes {
             }
         }
         Ok(self)
+    }
+
+    /// These attributes, with the extended ones of `other`.
+    pub(super) fn with_xattrs_of(self, other: Self) -> Self {
+        Self { xattrs: other.xattrs, ..self }
     }
 
     fn xattr(&self, wanted: &[u8]) -> Option<&[u8]> {
@@ -154,7 +187,6 @@ pub(super) struct AttributeKeeper {
     lost_owners: AtomicU64,
     lost_xattrs: AtomicU64,
     lost_rights: AtomicU64,
-    opened: AtomicU64,
 }
 
 impl AttributeKeeper {
@@ -183,8 +215,36 @@ impl AttributeKeeper {
     }
 
     /// The mode of a copy with this owner and group, and without the access list of its source.
-    pub(super) fn mode(&self, source: &FileAttributes, uid: u32, gid: u32) -> u32 {
+    pub(super) fn unbounded_mode(&self, source: &FileAttributes, uid: u32, gid: u32) -> u32 {
         source.original().mode_of_copy(uid, gid, self.gid)
+    }
+
+    /// That mode, within the permissions of the file that the copy replaces.
+    pub(super) fn mode(&self, source: &FileAttributes, uid: u32, gid: u32) -> u32 {
+        let mode = self.unbounded_mode(source, uid, gid);
+        let Some(old) = &source.replaced else { return mode };
+        // The owner must be able to fill a directory, and its special bits admit nobody.
+        let free = if source.kind == FileKind::Dir { 0o7700 } else { 0o1000 };
+        mode & (old.original().mode_of_copy(uid, gid, gid) | free)
+    }
+
+    /// True if the permissions of `old` bound those of a copy that takes its place.
+    pub(super) fn is_bound(&self, source: &FileAttributes, old: &FileAttributes) -> bool {
+        let is_unfinished = old.kind == FileKind::Dir && old.mode & 0o1777 == UNFINISHED;
+        !self.preserves && old.kind == source.kind && old.kind != FileKind::Symlink && !is_unfinished
+    }
+
+    /// `source`, for a new inode that takes the place of `old`, which has its extended attributes.
+    pub(super) fn replacing(&self, source: &FileAttributes, old: &FileAttributes) -> FileAttributes {
+        let replaced = self.is_bound(source, old).then(|| Box::new(old.clone()));
+        FileAttributes { replaced, ..source.clone() }
+    }
+
+    /// `source`, for a copy into `old`, whose access list stays as long as the source allows that.
+    pub(super) fn changing(&self, source: &FileAttributes, old: &FileAttributes) -> FileAttributes {
+        let mut old = old.clone();
+        old.xattrs.retain(|(name, _)| self.removes(source, name));
+        self.replacing(source, &old)
     }
 
     /// True if a copy must not have an extended attribute of this name, unless it gets that from `source`.
@@ -229,17 +289,16 @@ impl AttributeKeeper {
     }
 
     /// Like [`AttributeKeeper::apply`], for a copy that others may be using. `now` includes its extended
-    /// attributes.
+    /// attributes. It had `old_mode` before the command.
     pub(super) async fn mend(
         &self,
         source: &FileAttributes,
         copy: &impl Settable,
         now: &FileAttributes,
+        old_mode: u32,
     ) -> Result<Kept, ClientError> {
         let is_dir = source.kind == FileKind::Dir;
-        if !is_dir {
-            self.compare(now.mode, self.mode(source, now.uid, now.gid));
-        }
+        let source = &self.changing(source, &FileAttributes { mode: old_mode, ..now.clone() });
         if let Some(mode) = self.mode_if_alike(source, now) {
             copy.set_mode_and_times(mode, source).await?;
             self.count(source, now.uid, now.gid, mode);
@@ -265,9 +324,6 @@ impl AttributeKeeper {
         }
         let has_list = whole.is_none_or(|old| old.xattr(ACCESS_LIST).is_some());
         let mode = self.mode(source, old.uid, old.gid);
-        if self.owns(old.uid) {
-            self.compare(old.mode, mode);
-        }
         let mode = if has_list && source.is_for_its_group() { for_any_group(mode) } else { mode };
         match self.owns(old.uid) {
             true => Ok((old.mode & (mode | 0o7000)) | (mode & 0o1000) | 0o700),
@@ -352,20 +408,8 @@ impl AttributeKeeper {
         self.foreign_lists.load(Ordering::Relaxed)
     }
 
-    /// Counts an existing name whose new mode lets in a class of users that the old one kept out.
-    pub(super) fn compare(&self, old: u32, new: u32) {
-        let is_opened = [0o70, 0o7].into_iter().any(|class| old & class == 0 && new & class != 0);
-        self.opened.fetch_add(is_opened.into(), Ordering::Relaxed);
-    }
-
-    /// Says what was not kept or was opened, if anything.
+    /// Says what was not kept, if anything.
     pub(super) fn tell(&self) {
-        if let count @ 1.. = self.opened.load(Ordering::Relaxed) {
-            text::complain(&format!(
-                "open to more users than before: {count} of the existing files and directories, which took \
-                 the modes of their sources; chmod closes them again"
-            ));
-        }
         if let count @ 1.. = self.foreign_list_count() {
             text::complain(&format!(
                 "not kept: the NFSv4 access lists of {count} of the files and directories, whose copies may \

@@ -26,7 +26,7 @@ async fn only_what_differs_is_copied() {
         diff -r tree back
         # A name outside the copy keeps its mode.
         fs ln /copy/long /other; ln back/long other; chmod 644 tree/long
-        fs put -rT --update tree /copy; fs get -rT --update /copy back
+        fs put -rpT --update tree /copy; fs get -rpT --update /copy back
         is "$(field mode /other) $(stat -c %a other) $(stat -c %a back/long)" '0600 600 644'
         echo text | refused fs put --dry-run - /stream; refused fs put -n <(echo text) /stream
         fs put -rn tree /stream; refused fs stat /stream; fs get -rn /copy none; [ ! -e none ]

@@ -39,9 +39,18 @@ async fn owners_and_attributes_are_kept_or_named() {
         echo text >file; fs put file /tree/program; is "$(field uid /tree/program)" 4321
         chmod 600 file; fs put file /tree/program; is "$(field uid /tree/program)" 0
         mkdir -m700 home out; cp -p file home; fs put -r home /; fs get -r /home out; chmod -R a+rX home
-        fs put -r home / 2>said; grep 'more users than before: 2 ' said
-        fs get -r /home out 2>said; grep 'more users than before: 2 ' said
-        fs put -r home / 2>said; refused grep before said
+        # Only --preserve opens what exists.
+        modes() { echo $(field mode /home) $(field mode /home/file) $(stat -c %a out/home out/home/file); }
+        for flag in -r '-r --update'; do
+            fs put $flag home / 2>said; grep 'not kept: some permissions of 2 files; --preserve' said
+        done
+        fs put home/file /home; is "$(modes)" '0700 0600 700 600'
+        fs put -rp home /; fs get -r /home out; fs get -r --update /home out; is "$(modes)" '0755 0644 700 600'
+        # Neither a hard link nor the mask of an access list opens a file.
+        ln home/file home/link; fs put -r home /; install -m644 file out/home/file; install -m600 file out/home/link
+        fs get -r /home out; is "$(stat -c %a out/home/link)" 600
+        fs get /home/file back/listed; is "$(stat -c %a back/listed)" 600
+        fs get -rp /home out; is "$(modes)" '0755 0644 755 644'
         "#,
     );
     sides.client.setxattr("/", "system.posix_acl_default", list()).await.unwrap();
@@ -58,7 +67,7 @@ async fn owners_and_attributes_are_kept_or_named() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_get_has_shown_nothing_and_can_be_repeated() {
     let mut sides = Sides::start().await;
-    sides.run("mkdir -p tree/sub back/tree; seq 9999 >tree/sub/f; chmod 700 tree tree/sub; fs put -r tree /");
+    sides.run("mkdir -p tree/sub back/tree; seq 9999 >tree/sub/f; chmod 700 tree; fs put -r tree /");
     sides.cluster.nodes[1].pause();
     let mut get = sides.shell("exec $PROGRAM fs get -r /tree back").spawn().unwrap();
     let mode = |name| sides.path(name).metadata().map(|dir| dir.mode() & 0o777).map_err(|e| e.to_string());
@@ -67,7 +76,7 @@ async fn a_killed_get_has_shown_nothing_and_can_be_repeated() {
     get.wait().unwrap();
     sides.cluster.nodes[1].resume();
     assert_eq!(modes, (0o700, 0o700));
-    sides.run("fs get -r /tree back; cmp {,back/}tree/sub/f");
+    sides.run("fs get -r /tree back; cmp {,back/}tree/sub/f; is $(stat -c %a back/tree/sub) 755");
 }
 
 #[tokio::test(flavor = "multi_thread")]

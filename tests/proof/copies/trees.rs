@@ -72,7 +72,7 @@ fn round(dice: &mut StdRng, flags: &str) -> String {
 async fn a_user_gets_the_trees_that_rsync_makes() {
     let sides = Sides::start().await;
     let mut dice = StdRng::seed_from_u64(seed());
-    (0..rounds(8)).for_each(|_| sides.run_as_user(&round(&mut dice, "")));
+    (0..rounds(8)).for_each(|_| sides.run_as_user(&round(&mut dice, "--preserve")));
     sides.run("chmod -R u+w .");
     assert_eq!(sides.cluster.check().await, Vec::<String>::new());
 }

@@ -143,4 +143,17 @@ pub trait Side {
     /// Adds the extended attributes.
     async fn attributes(&self, route: &CopyRoute, stat: &Stat) -> Result<FileAttributes, ClientError>;
     async fn read_link(&self, route: &CopyRoute, stat: &Stat) -> Result<Bytes, ClientError>;
+
+    /// As [`Side::attributes`], for a file that is replaced. If its access list cannot be read, the mode
+    /// grants nothing that the list may have denied.
+    async fn old_attributes(&self, route: &CopyRoute, old: &Stat) -> Result<FileAttributes, ClientError> {
+        match self.attributes(route, old).await {
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+                let mut closed = old.basic.clone();
+                closed.mode &= 0o700;
+                Ok(closed)
+            }
+            found => found,
+        }
+    }
 }

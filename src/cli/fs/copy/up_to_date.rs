@@ -49,6 +49,7 @@ async fn compare(
     let to = copier.target();
     let wanted = from.attributes(route, source).await?;
     let found = to.attributes(route, old).await?;
+    let wanted = keeper.changing(&wanted, &found);
     let is_younger = old.ctime >= source.settles_at();
     let has_time = found.mtime == wanted.mtime || (is_younger && is_rounded(found.mtime, wanted.mtime));
     let is_alike = match copier.is_on_fat(old) {
@@ -76,7 +77,11 @@ async fn compare(
     };
     // Each pass tells what the copy lacks. A directory counts when it gets its attributes.
     let lacks_owner = keeper.preserves && (found.uid, found.gid) != (wanted.uid, wanted.gid);
-    if need == Need::Nothing && (lacks_owner || wanted.mode_without_foreign_list.is_some()) {
+    let is_narrower =
+        keeper.is_bound(&wanted, &found) && wanted.mode & !found.mode != 0 && !copier.is_on_fat(old);
+    if need == Need::Nothing && is_narrower {
+        keeper.count(&wanted, found.uid, found.gid, found.mode);
+    } else if need == Need::Nothing && (lacks_owner || wanted.mode_without_foreign_list.is_some()) {
         if source.is_dir() && keeper.owns(found.uid) && !flags.dry_run {
             return Ok(Need::Stamp);
         }

@@ -275,11 +275,21 @@ impl<C: Copier> Work<'_, C> {
     async fn copy_file(&self, names: Vec<Pair>, bar: &ProgressBar) {
         let mut twin = None;
         let mut kept_copy = None;
+        // The permissions that the first copy can have.
+        let mut twin_mode = 0;
         for pair in names.iter().filter(|pair| !self.is_barred(&pair.route)) {
             let route = &pair.route;
             if pair.old.as_ref().is_some_and(|old| Some(old.id) == kept_copy) {
                 self.job.report.unchanged();
                 continue;
+            }
+            let old =
+                pair.old.as_ref().filter(|old| self.job.keeper.is_bound(&pair.source.basic, &old.basic));
+            let mode = pair.source.basic.mode & old.map_or(u32::MAX, |old| old.basic.mode);
+            // A link to a more open copy would open this name.
+            if twin.is_none() || twin_mode & !mode != 0 {
+                twin = None;
+                twin_mode = mode;
             }
             let step = async {
                 if twin.is_none()

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use indicatif::ProgressBar;
 use rustix::fs::{self, CWD, FileType, Mode};
 
-use super::super::attributes::{AttributeKeeper, FileAttributes, Kept};
+use super::super::attributes::{AttributeKeeper, FileAttributes, Kept, UNFINISHED};
 use super::super::copy::cluster_tree::ClusterTree;
 use super::super::copy::job::{Copier, Pair, Stored, Twin};
-use super::super::copy::local_tree::{LocalPath, LocalTree, existing};
+use super::super::copy::local_tree::{LocalPath, LocalTree};
 use super::super::copy::reserved;
 use super::super::copy::side::{CopyRoute, FileId, Side, Stat};
 use super::super::local::{LocalFile, sync};
@@ -69,7 +69,7 @@ impl Copier for Getter<'_> {
     async fn make_dir(&self, route: &CopyRoute, _: &FileAttributes) -> Result<Stat, ClientError> {
         let guard = self.new_names.guard(route, true);
         let make = move |place: LocalPath| {
-            guard.make(&place.path, || DirBuilder::new().mode(0o700).create(&place.path))?;
+            guard.make(&place.path, || DirBuilder::new().mode(UNFINISHED).create(&place.path))?;
             Ok(Stat::from(&place.path.symlink_metadata()?))
         };
         self.target.at(route, make).await
@@ -126,7 +126,7 @@ impl Copier for Getter<'_> {
             Ok((FileAttributes::of_open(&file, &metadata)?, file))
         };
         let (now, file) = self.target.at(route, open).await?;
-        let kept = self.keeper.mend(source, &file, &now).await;
+        let kept = self.keeper.mend(source, &file, &now, copy.basic.mode).await;
         runtime::blocking("sync local file", move || sync(&file)).await?;
         kept
     }
@@ -145,6 +145,20 @@ impl Copier for Getter<'_> {
 }
 
 impl Getter<'_> {
+    /// `source`, for a copy that replaces whatever has the name now.
+    async fn bounded(
+        &self,
+        route: &CopyRoute,
+        source: FileAttributes,
+    ) -> Result<FileAttributes, ClientError> {
+        match self.target.stat(route).await? {
+            Some(old) if self.keeper.is_bound(&source, &old.basic) && !self.is_on_fat(&old) => {
+                Ok(self.keeper.replacing(&source, &self.target.old_attributes(route, &old).await?))
+            }
+            _ => Ok(source),
+        }
+    }
+
     async fn link(&self, route: &CopyRoute, guard: AliasGuard, twin: &Twin) -> Result<(), ClientError> {
         let twin = self.target.at(&twin.route, Ok).await?;
         self.target.at(route, move |place| Temporary::beside(place, guard).link(&twin)).await
@@ -158,11 +172,10 @@ impl Getter<'_> {
         bar: &ProgressBar,
     ) -> Result<(FileId, Kept), ClientError> {
         let create = move |place: LocalPath| {
-            let old = existing(&place.path)?;
             let temporary = Temporary::beside(place, guard);
-            Ok((old, Arc::new(temporary.create()?), temporary))
+            Ok((Arc::new(temporary.create()?), temporary))
         };
-        let (old, file, temporary) = self.target.at(route, create).await?;
+        let (file, temporary) = self.target.at(route, create).await?;
         let writer = LocalFile::new(file.clone(), Vec::new(), bar.clone());
         let getting = Box::pin(self.client.get_shown(listed.id.inode, writer));
         // The listing may be hours old, so its word on extended attributes does not count.
@@ -170,12 +183,9 @@ impl Getter<'_> {
         let (found, read) =
             futures::future::try_join(self.source.attributes(route, &unknown), getting).await?;
         // The mode and the times are those of the contents that were read.
-        let source = FileAttributes { xattrs: found.xattrs, ..FileAttributes::from(&read) };
+        let source = self.bounded(route, FileAttributes::from(&read).with_xattrs_of(found)).await?;
         let new = Stat::from(&file.metadata()?);
         let kept = self.keeper.apply(&source, &*file, &new.basic).await?;
-        if let Some(old) = old {
-            self.keeper.compare(FileAttributes::from(&old).mode, source.mode);
-        }
         runtime::blocking("store local file", move || temporary.store(&file)).await?;
         Ok((new.id, kept))
     }
@@ -186,7 +196,7 @@ impl Getter<'_> {
         guard: AliasGuard,
         listed: &Stat,
     ) -> Result<(FileId, Kept), ClientError> {
-        let source = self.source.attributes(route, listed).await?;
+        let source = self.bounded(route, self.source.attributes(route, listed).await?).await?;
         let temporary = Temporary::beside(self.target.at(route, Ok).await?, guard);
         if source.kind == FileKind::Symlink {
             let text = self.source.read_link(route, listed).await?;

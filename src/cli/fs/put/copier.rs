@@ -12,7 +12,7 @@ use indicatif::ProgressBar;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use super::super::attributes::{AttributeKeeper, FileAttributes, Kept, Settable};
+use super::super::attributes::{AttributeKeeper, FileAttributes, Kept, Settable, UNFINISHED};
 use super::super::copy::cluster_tree::{ClusterTree, Dir};
 use super::super::copy::flags::Flags;
 use super::super::copy::job::{Copier, Pair, Stored, Twin};
@@ -96,7 +96,8 @@ impl Copier for Putter<'_> {
     async fn make_dir(&self, route: &CopyRoute, source: &FileAttributes) -> Result<Stat, ClientError> {
         let make = || async {
             let (parent, name) = self.spot(route).await?;
-            let mode = self.mode_at_birth(source, parent).unwrap_or(0) | 0o700;
+            let mode = if parent.gives_list { None } else { self.mode_at_birth(source, parent) };
+            let mode = mode.map_or(UNFINISHED, |mode| mode | 0o700);
             let new = self.client.mkdir_at(parent.inode, name, mode).await?;
             self.target.note_dir(route, Some(Dir { inode: new.inode, ..parent }));
             Ok(Stat { is_bare: !parent.gives_list, ..Stat::from(&new) })
@@ -135,12 +136,13 @@ impl Copier for Putter<'_> {
         copy: &Stat,
     ) -> Result<Kept, ClientError> {
         let now = self.target.attributes(route, copy).await?;
+        let old_mode = copy.basic.mode;
         let copy = InCluster(self.client, copy.id.inode);
         // A refusal for a lost token must not pass for an attribute that cannot be kept.
         if self.client.key().is_some_and(|key| key.info().is_confined()) {
             self.target.stat(route).await?;
         }
-        self.keeper.mend(source, &copy, &now).await
+        self.keeper.mend(source, &copy, &now, old_mode).await
     }
 
     async fn remove(&self, route: &CopyRoute, old: &Stat) -> Result<(), ClientError> {
@@ -185,7 +187,7 @@ impl Putter<'_> {
     ) -> Result<Stored, ClientError> {
         let client = self.client;
         let (dir, final_name) = self.spot(&listed.route).await?;
-        let OpenedSource { stat, attributes: source, mut bytes } = self.open(listed, bar).await?;
+        let OpenedSource { stat, attributes: mut source, mut bytes } = self.open(listed, bar).await?;
         // If an editor has replaced the file since the listing, the name has left its twins.
         let is_as_listed = stat.id == listed.source.id;
         let twin = if is_as_listed { twin } else { None };
@@ -201,8 +203,17 @@ impl Putter<'_> {
             if listed.route.is_root() {
                 check_named(source.kind, old.kind)?;
             }
-            let old = self.to_overwrite(&source, dir, old).await?;
-            replaced = if twin.is_none() { old } else { None };
+            let old_stat = Stat::from(old);
+            let in_place = self.keeper.changing(&source, &old_stat.basic);
+            let overwritten = self.to_overwrite(&in_place, dir, old).await?;
+            replaced = if twin.is_none() { overwritten } else { None };
+            if replaced.is_some() {
+                source = in_place;
+            } else if self.keeper.is_bound(&source, &old_stat.basic) {
+                source = self
+                    .keeper
+                    .replacing(&source, &self.target.old_attributes(&listed.route, &old_stat).await?);
+            }
             name = Name::new(leftovers::name_for(Self::TEMPORARY, &self.target.path(&listed.route)))?;
         }
         if let Some(file) = replaced
@@ -210,11 +221,9 @@ impl Putter<'_> {
         {
             let new = Box::pin(self.overwrite(&listed.route, &source, bytes, &file, name)).await?;
             self.keeper.count(&source, new.uid, new.gid, new.mode);
-            self.keeper.compare(file.old.mode, new.mode);
             return Ok(stored(new.inode, Ok(())));
         }
-        if let Some(old) = &old {
-            self.keeper.compare(old.mode, source.mode);
+        if old.is_some() {
             self.temporary.lock().push((dir.inode, name.clone()));
         }
         let (inode, kept) = match twin {
@@ -379,7 +388,7 @@ impl Putter<'_> {
             let overrides = keeper.owns(old.uid) && overrides_protection(self.flags.recursive, source.mode);
             return if overrides && error.fs() == Some(FsError::Denied) { Ok(None) } else { Err(error) };
         }
-        let mode = keeper.mode(source, old.uid, old.gid);
+        let mode = keeper.unbounded_mode(source, old.uid, old.gid);
         // A file that its owner shares with the source's group is taken to belong to a member.
         let is_shared = mode & old.mode & 0o40 != 0 && old.gid == source.gid;
         let may_owner_read = [keeper.uid, source.uid, 0].contains(&old.uid) || mode & 4 != 0 || is_shared;
@@ -390,7 +399,7 @@ impl Putter<'_> {
             && (keeper.owns(old.uid) || old.mode & !mode & 0o44 == 0)
             && !(source.is_for_its_group()
                 && self.client.listxattr_at(old.inode).await?.iter().any(|name| name == ACCESS_LIST));
-        let mode = keeper.owns(old.uid).then_some(mode);
+        let mode = keeper.owns(old.uid).then(|| keeper.mode(source, old.uid, old.gid));
         Ok(fits.then(|| Replaced { dir: dir.inode, old: old.clone(), mode, mtime: Some(source.mtime) }))
     }
 
