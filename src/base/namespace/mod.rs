@@ -104,6 +104,6 @@ pub use store::memory::MemoryView;
 pub use store::object_locks::{has_locked_versions, versions_piece_ms};
 pub use store::view::{Change, ChangeSet, View, ViewError};
 pub use tenancy::Tenancy;
-pub use tenancy::lost_directories::Departures;
+pub use tenancy::lost_directories::{Departures, changes_permissions};
 pub use touched::Touched;
 pub use txn::{Memo, Txn};

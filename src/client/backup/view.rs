@@ -116,6 +116,21 @@ impl SnapshotView {
         self.one(Query::Here { start: inode, names: Vec::new() }).await
     }
 
+    /// EACCES if the caller has lost the permission to read `inode`, or to reach it, since the snapshot. This
+    /// always asks a server, and makes no check of the old permissions.
+    #[macros::boxed]
+    pub async fn require_still_readable(&self, inode: InodeId, is_dir: bool) -> Result<(), ClientError> {
+        let core = &self.client.core;
+        if core.delegations.logs_permissions() {
+            core.delegations.flush_log(Some(core.deadline())).await?;
+        }
+        let query = match is_dir {
+            true => Query::ReadDir { inode, after: Cookie(0), limit: 1, with_attrs: false },
+            false => Query::Extents { inode, offset: 0, len: 0, limit: 1 },
+        };
+        self.uncached().ask(query).await.map(drop)
+    }
+
     /// The inode with this name in `dir`, if there is one.
     #[macros::boxed]
     pub async fn child(&self, dir: InodeId, name: &Name) -> Result<Option<NamedInode>, ClientError> {

@@ -24,7 +24,7 @@ use crate::types::objects::Note;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Schedule, Snapshot, SnapshotStep, Touch, Touches, Which};
 use crate::types::{
-    Access, Cred, FsError, FsResult, InodeId, KeyInfo, Payload, Query, QueryReply, Timestamp, Update,
+    Access, Cred, FsError, FsResult, InodeId, KeyInfo, Payload, Query, QueryReply, Timestamp, Update, Use,
 };
 
 const PAGE: usize = if cfg!(test) { 3 } else { PastQuery::PAGE };
@@ -185,6 +185,18 @@ fn at(asker: Requester<'_>, number: u32, query: &Query, skipped: u64) -> Step<Pa
     {
         return Err(FsError::Denied.into());
     }
+    let needed = match (query, used) {
+        (Query::Access { access, .. }, _) => Some(*access),
+        (GetXattr { name, .. }, _) => name.starts_with(b"user.").then_some(Access::READ),
+        (_, Use::Read) => Some(Access::READ),
+        (_, Use::Walk([_, ..])) => Some(Access::EXEC),
+        _ => None,
+    };
+    if let Some(needed) = needed
+        && asker.has_lost(&tree.past, id, &inode, needed)?
+    {
+        return Err(FsError::Denied.into());
+    }
     let query = if matches!(query, Parent { .. }) && id == tree.top { &GetAttr { inode: id } } else { query };
     let mut past = Past::new(asker.live, number, pages.then_some(skipped));
     if matches!(query, Extents { .. }) {
@@ -206,7 +218,9 @@ fn notes_of(asker: Requester<'_>, number: u32, id: InodeId) -> Step<PastAnswer> 
     let tree = asker.open(number)?;
     let mut found = Vec::new();
     let (inode, _) = tree.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
-    if access::may(&inode, asker.cred, Access::READ) {
+    if access::may(&inode, asker.cred, Access::READ)
+        && !asker.has_lost(&tree.past, id, &inode, Access::READ)?
+    {
         for note in Note::ALL {
             let bytes = object_notes::get(&tree.past, id, &inode, note)?;
             found.extend((!bytes.is_empty()).then_some((note, bytes)));
@@ -264,6 +278,9 @@ fn touched(
             }
             // To leave the names out would make a backup incomplete without a word.
             access::require(&inode, asker.cred, Access::READ)?;
+            if asker.has_lost(&tree.past, id, &inode, Access::READ)? {
+                return Err(FsError::Denied.into());
+            }
             for key in &slots {
                 found.extend(
                     read::<DirSlot>(&tree.past, key)?

@@ -33,6 +33,7 @@ mod updates;
 mod verify;
 mod visibility;
 mod walk;
+mod withdrawn;
 
 pub use answers::{all, answer, answer_with, chore, in_the_way, is_delayed, schedules};
 pub use catalog::Catalog;

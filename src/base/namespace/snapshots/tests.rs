@@ -209,6 +209,34 @@ fn a_bound_key_sees_only_what_lay_below_its_directory() {
 }
 
 #[test]
+fn permissions_that_are_taken_away_are_gone_in_snapshots_too() {
+    let (mut bench, [(dir, file), _]) = two_trees();
+    let set = |bench: &mut Bench, inode, mode| {
+        let set = SetAttr { mode: Some(mode), uid: Some(1), ..SetAttr::default() };
+        bench.update(Update::SetAttrs(SetAttrs { inode, set, by_handle: false })).unwrap();
+    };
+    set(&mut bench, file, 0o644);
+    set(&mut bench, dir, 0o755);
+    take(&mut bench, ROOT_INODE, "open").unwrap();
+    let readers = |bench: &Bench| {
+        let query = Query::Extents { inode: file, offset: 0, len: 9, limit: 9 };
+        let query = PastQuery::At { number: 1, query, skipped: 0 };
+        let reads = |uid| answer(&bench.view, None, &Cred { uid, gid: 9, groups: vec![] }, &query).unwrap();
+        Vec::from_iter((0..3).filter(|uid| reads(*uid).is_ok()))
+    };
+    for (inode, closed, open) in [(file, 0o600, 0o644), (dir, 0, 0o755)] {
+        set(&mut bench, inode, closed);
+        assert_eq!(readers(&bench), [0, 1]);
+        set(&mut bench, inode, open);
+        assert_eq!(readers(&bench), [0, 1, 2]);
+    }
+    bench.update(unlink(dir, "f")).unwrap();
+    assert_eq!(readers(&bench), [0, 1, 2]);
+    make(&mut bench, dir, "f", FileKind::File, 0o600);
+    assert_eq!(readers(&bench), [0, 1], "an editor has saved the file as a private one");
+}
+
+#[test]
 fn a_schedule_keeps_its_count_and_what_is_held_or_ends_a_chain() {
     let (mut bench, [(dir, _), _]) = two_trees();
     run(&mut bench, SnapshotUpdate::Schedule(dir, vec![Period { secs: 60, keep: 2 }])).unwrap();

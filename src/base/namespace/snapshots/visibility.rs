@@ -4,7 +4,8 @@
 //! step by the dentry, because the records of inodes outside the snapshot may come from different times.
 //!
 //! Holds: a confined key sees only what lay below its directory, with the permissions of that time. The key
-//! needs no token for a file of a snapshot, and gets none.
+//! needs no token for a file of a snapshot, and gets none. No way leads through a directory that has been
+//! closed to the caller since (`withdrawn`).
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -47,7 +48,14 @@ impl<'a> Requester<'a> {
             _ => snapshot.dir,
         };
         let users = self.key.map_or(KeyUsers::Any, |key| key.users);
-        Ok(VisibleTree { past: Past::new(self.live, number, None), root: snapshot.dir, snapshot, top, users })
+        Ok(VisibleTree {
+            past: Past::new(self.live, number, None),
+            root: snapshot.dir,
+            snapshot,
+            top,
+            users,
+            asker: self,
+        })
     }
 }
 
@@ -60,6 +68,7 @@ pub(super) struct VisibleTree<'a> {
     /// The key sees this directory and what is below it.
     pub(super) top: InodeId,
     pub(super) users: KeyUsers,
+    asker: Requester<'a>,
 }
 
 /// An inode of a snapshot, and paths to it.
@@ -99,12 +108,7 @@ impl VisibleTree<'_> {
     }
 
     /// The names from a directory up, and whether all directories up to the top may be searched.
-    fn way(
-        &self,
-        mut at: InodeId,
-        mut is_above_top: bool,
-        cred: &Cred,
-    ) -> Result<Option<(Vec<Name>, bool)>, ViewError> {
+    fn way(&self, mut at: InodeId, mut is_above_top: bool, cred: &Cred) -> Step<Option<(Vec<Name>, bool)>> {
         let mut way = Vec::new();
         let mut is_open = true;
         let mut seen = BTreeSet::new();
@@ -113,7 +117,8 @@ impl VisibleTree<'_> {
         {
             is_open &= is_above_top
                 || (access::may(&dir, cred, Access::EXEC)
-                    && confined_keys::may(self.users, &dir, Access::EXEC));
+                    && confined_keys::may(self.users, &dir, Access::EXEC)
+                    && !self.asker.has_lost(&self.past, at, &dir, Access::EXEC)?);
             is_above_top |= at == self.top;
             if at == self.root {
                 return Ok(is_above_top.then_some((way, is_open)));

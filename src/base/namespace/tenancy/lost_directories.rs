@@ -148,7 +148,9 @@ impl Departures {
     }
 }
 
-fn changes_permissions(update: &Update) -> bool {
+/// True if an update sets a mode, an owner, a group or an access list.
+#[must_use]
+pub fn changes_permissions(update: &Update) -> bool {
     match update {
         Update::SetAttrs(SetAttrs { set, .. }) => set.mode.or(set.uid).or(set.gid).is_some(),
         Update::SetXattr(set) => set.name == acl::ACCESS,

@@ -15,8 +15,11 @@ use crate::ClientError;
 use crate::connection::link_speed::Uplink;
 use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, put_off};
+use crate::namespace::changes_permissions;
 use crate::runtime::{self, Instant};
-use crate::types::{Cred, DelegationUpdate, FileKind, InodeId, Update, UpdateReply, UpdateResult};
+use crate::types::{
+    Cred, DelegationUpdate, FileKind, InodeId, Logged, Update, UpdateReply, UpdateResult, codec,
+};
 use crate::wire::Applied;
 
 impl State {
@@ -220,6 +223,14 @@ impl Delegations {
     pub(crate) async fn flush_log(&self, deadline: Option<Instant>) -> Result<(), ClientError> {
         let end = self.state.write().await_log();
         self.wait_for_log(|log| log.has_passed(end), deadline).await
+    }
+
+    /// True if the log has a change of permissions that the cluster may not know yet.
+    pub(crate) fn logs_permissions(&self) -> bool {
+        self.state.read().log.entries().any(|entry| {
+            matches!(&entry.step, Logged::Change { update, .. }
+                if codec::decode(update).is_ok_and(|update| changes_permissions(&update)))
+        })
     }
 
     /// As [`Delegations::flush_log`], but the steps leave at their usual time.

@@ -5,7 +5,8 @@
 //! snapshot, and the client's view of that snapshot gives the answer.
 //!
 //! Holds: a snapshot never changes, so its requests need no tracking in `kernel`, and the kernel keeps its
-//! pages. Calls that change nothing have the results that they have on live files.
+//! pages. Calls that change nothing have the results that they have on live files. Only an open also depends
+//! on the present permissions.
 
 mod numbers;
 mod opens;
@@ -246,11 +247,13 @@ impl Snapshots {
             Op::Open { flags, .. } if flags & (flag::ACCESS_MODE | flag::TRUNCATE) != 0 => {
                 return Err(Errno::ROFS);
             }
-            Op::Open { .. } => {
+            Op::Open { flags, .. } => {
+                Box::pin(self.admit_open(acting, request, *flags)).await?;
                 let flags = OpenFlags { keep_cache: true, ..OpenFlags::default() };
                 Answer::Open(Opened { handle: self.open(request.inode, false).await?, flags })
             }
             Op::Opendir { flags } => {
+                Box::pin(self.admit_open(acting, request, *flags)).await?;
                 let is_long = self.long_cookies || goes_on_elsewhere(&request.caller, *flags);
                 let handle = self.open(request.inode, !is_long).await?;
                 Answer::Open(Opened { handle, ..Opened::default() })
@@ -285,6 +288,30 @@ impl Snapshots {
                 }
             }
         }))
+    }
+
+    /// Refuses what the live files allow no more. The kernel checks only the permissions of the snapshot.
+    async fn admit_open(&self, acting: Option<&Client>, request: &Request, flags: u32) -> Result<(), Errno> {
+        let caller = &request.caller;
+        let node = self.numbers.lock().node(request.inode)?;
+        let (Some(tree), inode) = node else { return Ok(()) };
+        if acting.is_none() && (caller.uid == 0 || caller::searches_all(caller.pid)) {
+            return Ok(());
+        }
+        if flags & flag::TO_RUN != 0 && is_tagged(request.inode) && self.has_privileges(tree, inode).await? {
+            return Err(Errno::ACCESS);
+        }
+        let user = acting.cloned().unwrap_or_else(|| self.client.with_cred(caller::cred(caller)));
+        let is_dir = matches!(request.op, Op::Opendir { .. });
+        or_errno(user.view_of(tree.snapshot).require_still_readable(inode, is_dir).await)
+    }
+
+    /// True for a program that would run with more rights than its caller. It may have been replaced because
+    /// of a flaw, or have lost those rights.
+    async fn has_privileges(&self, tree: SnapshotTree, inode: InodeId) -> Result<bool, Errno> {
+        let view = self.client.cached_view_of(tree.snapshot);
+        Ok(or_errno(view.seen(inode).await)?.attr.mode & 0o6000 != 0
+            || or_errno(view.xattr_names(inode).await)?.iter().any(|name| name == "security.capability"))
     }
 
     /// Answers for the `.snapshot` of `dir`.
