@@ -1,7 +1,7 @@
 //! `pohmelfs restore`: fills a newly founded metadata cluster with the state in a dump.
 //!
 //! ```text
-//! verify the whole file -> compare with the cluster -> Begin -> Part 0, 1, ... -> End -> check
+//! verify the whole file -> compare with the cluster -> Begin -> Part 0, 1, ... -> End -> revoke -> check
 //! ```
 //!
 //! Holds: nothing is sent before the whole file was verified. Each step can be sent again, to any server, so
@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use futures::future::join_all;
 use serde_json::json;
 
 use super::dump::contents::{self, DumpContents};
+use super::keys::folder::KeyFolder;
 use super::sender::{RequestSender, RetryLimit, call};
 use super::status::{self, channels};
 use super::text::{self, Out};
@@ -27,10 +28,12 @@ use super::{Failure, Global};
 use crate::net::{Channel, Key};
 use crate::runtime;
 use crate::types::{
-    DataNode, Epoch, Level, NodeAddress, NodeState, RestoreStep, Timestamp, first_inode, floor_at, floor_secs,
+    DataNode, Epoch, KeySerial, Level, NodeAddress, NodeState, RestoreStep, Timestamp, first_inode, floor_at,
+    floor_secs,
 };
 use crate::wire::dump::{RestoreProgress, RestoreRefusal};
 use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::rights::RightsRequest;
 use crate::wire::sites::{SitesReply, SitesRequest};
 use crate::wire::status::ClusterStatus;
 
@@ -65,6 +68,9 @@ pub(super) struct RestoreArgs {
     /// Trust this machine's clock, even if the dump's timestamp is in the future
     #[arg(long)]
     trust_clock: bool,
+    /// The directory of the keys, whose revocations are repeated [default: as for `pohmelfs keys`]
+    #[arg(long, env = "POHMELFS_KEYS", value_name = "DIR")]
+    keys: Option<PathBuf>,
     /// Print the outcome as JSON
     #[arg(long)]
     json: bool,
@@ -76,6 +82,8 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<ExitCode,
     let clock = runtime::wall_clock();
     let floor = floor_of(&contents, clock, args.trust_clock, runtime::random_u64())?;
     let key = global.key()?;
+    let revocations =
+        Revocations::read(&KeyFolder::meant(args.keys.as_deref(), global), key.clone(), &contents)?;
     let cluster = Cluster { channels: channels(&servers, key.as_ref()), key };
     let into = cluster.fits(&contents).await?;
 
@@ -87,6 +95,7 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<ExitCode,
         text::complain(
             "this dump was already restored into this cluster: nothing was changed, and later writes are kept",
         );
+        revocations.repeat(&servers).await?;
         let violations = cluster.check().await?;
         return text::end(show(args, &contents, &into, "already restored", &violations), code(&violations));
     }
@@ -109,6 +118,7 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<ExitCode,
     }
     cluster.step(RestoreStep::End { dump: hash, floor }).await?;
     bar.finish_and_clear();
+    revocations.repeat(&servers).await?;
     if contents.has_versions {
         text::complain(
             "warning: versions and locks of S3 objects are as in the dump. Set again each retention and legal hold \
@@ -197,6 +207,42 @@ fn show(
         "after that, `pohmelfs check` says whether every block is there; unmount and mount again on all clients"
     )?;
     out.end()
+}
+
+/// The revocations in the directory of the keys. The dump lacks those that came after it.
+struct Revocations {
+    serials: Vec<KeySerial>,
+    /// The key that may repeat them.
+    key: Option<Key>,
+}
+
+impl Revocations {
+    /// There are none if this machine lacks the directory. The data servers then bring them back.
+    fn read(dir: &Path, own: Option<Key>, dump: &DumpContents) -> Result<Self, Failure> {
+        if !KeyFolder::exists(dir) {
+            return Ok(Self { serials: Vec::new(), key: own });
+        }
+        let folder = KeyFolder::open(dir)?;
+        // While versions are locked, only a server's key may revoke.
+        let key = match own {
+            Some(own) if dump.has_versions => Some(folder.as_server(&own.info())?),
+            own => own,
+        };
+        Ok(Self { serials: folder.revoked()?, key })
+    }
+
+    async fn repeat(self, servers: &[NodeAddress]) -> Result<(), Failure> {
+        let cluster = Cluster { channels: channels(servers, self.key.as_ref()), key: self.key };
+        for serial in self.serials {
+            cluster.ask(&MetaRequest::Rights(RightsRequest::Revoke(serial))).await.map_err(|failure| {
+                Failure::new(format!(
+                    "the dump is restored, but the key {serial} is not revoked again: {failure}. Check --keys, and repeat \
+                     this command"
+                ))
+            })?;
+        }
+        Ok(())
+    }
 }
 
 struct Cluster {

@@ -7,17 +7,20 @@
 //! Holds: a client stores blocks only under the ids of its own sessions; a confined key reads only bytes for
 //! which it has a token. A server that demands keys serves no block to clients and admins until
 //! it has heard which keys are revoked. The signing keys stay in memory. (Decision 0030.)
+//! Not here: keeping the revocation list through a restore (`revocations`).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use super::lock_guard::LockGuard;
 use super::meta_servers::{MetaChannels, unexpected};
+use super::store::Refusals;
 use crate::net::{Key, PeerInfo, Proof};
 use crate::runtime::{self, Instant};
-use crate::types::{BlockId, BlockRef, KeyInfo, KeyRole, Scope, Token};
+use crate::types::{BlockId, BlockRef, KeyInfo, KeyRole, KeySerial, Scope, Token};
 use crate::wire::RpcError;
 use crate::wire::disks::DiskOrder;
 use crate::wire::message::{DataRequest, MetaReply, MetaRequest};
@@ -25,9 +28,6 @@ use crate::wire::needs::Need;
 use crate::wire::recovery::DirectoryOrder;
 use crate::wire::rights::{Denial, RightsRequest, Trust};
 
-/// Time between two questions to the metadata servers. After a key is revoked, this server may still accept
-/// it for this long.
-const ASK_PERIOD: Duration = Duration::from_secs(1);
 /// Shortest pause between two questions to the metadata servers. A token that names an unknown signing key
 /// makes this server ask at once. The pause keeps forged tokens from causing a flood of questions.
 const ASK_PAUSE: Duration = Duration::from_millis(50);
@@ -38,6 +38,8 @@ pub(super) struct TokenGuard {
     /// This server's own key.
     own: Option<Key>,
     trust: RwLock<Option<Arc<Trust>>>,
+    /// All keys that this server has ever heard to be revoked.
+    revoked: Mutex<BTreeSet<KeySerial>>,
     /// When this server last began to ask the metadata servers. A task holds this lock while it asks.
     asked: tokio::sync::Mutex<Option<Instant>>,
     locks: LockGuard,
@@ -48,6 +50,7 @@ impl TokenGuard {
         Self {
             own,
             trust: RwLock::default(),
+            revoked: Mutex::default(),
             asked: tokio::sync::Mutex::default(),
             locks: LockGuard::default(),
         }
@@ -91,6 +94,9 @@ impl TokenGuard {
         }
         let reason = "it has not heard from the metadata servers which keys and tokens are valid";
         let trust = known().ok_or_else(|| RpcError::NotReady { reason: reason.into() })?;
+        if self.revoked.lock().contains(&key.serial) {
+            return Err(Denial::Forbidden.of(key, "is revoked: ask an admin for a new one"));
+        }
         judge(&trust, key, request, token)?;
         if let Some(session) = self.locks.unproven(key, request)? {
             Box::pin(self.locks.prove(meta, key, session)).await?;
@@ -101,7 +107,7 @@ impl TokenGuard {
     /// Asks the metadata servers which keys and tokens are valid. Only one task asks at a time. If another
     /// task began to ask while this call was waiting for its turn, this call does not ask: the other task's
     /// answer is fresh enough.
-    async fn ask(&self, meta: &MetaChannels) {
+    pub(super) async fn ask(&self, meta: &MetaChannels) {
         let called = runtime::now();
         let mut asked = self.asked.lock().await;
         match *asked {
@@ -120,33 +126,40 @@ impl TokenGuard {
         match trust {
             Ok((trust, has_locks)) => {
                 self.locks.heard(has_locks);
-                let old = self.trust.write().replace(trust.clone());
-                if let Some(own) = &self.own
-                    && old.is_none_or(|old| old.revoked != trust.revoked)
-                {
-                    own.set_revoked(trust.revoked.iter().copied().collect());
-                }
+                self.refuse(trust.revoked.iter().copied());
+                *self.trust.write() = Some(trust);
             }
             // No warning here: `membership` already warns if the metadata servers do not answer.
             Err(error) => logs::debug!(%error, "cannot ask the metadata servers for revoked keys"),
         }
     }
 
-    /// Keeps asking the metadata servers which keys and tokens are valid, until this server stops. Returns at
-    /// once if this server has no key.
-    pub(super) async fn follow(&self, meta: &MetaChannels) {
-        while self.own.is_some() {
-            // It is safe to interrupt a round: its request changes nothing on the metadata servers.
-            self.ask(meta).await;
-            runtime::sleep(ASK_PERIOD).await;
+    /// Refuses these keys from now on.
+    pub(super) fn refuse(&self, serials: impl IntoIterator<Item = KeySerial>) {
+        let mut revoked = self.revoked.lock();
+        let count = revoked.len();
+        revoked.extend(serials);
+        if let Some(own) = &self.own
+            && revoked.len() > count
+        {
+            own.set_revoked(revoked.clone());
         }
+    }
+
+    pub(super) fn refusals(&self) -> Refusals {
+        let demands_keys = self.own.as_ref().is_some_and(|key| !key.allows_keyless());
+        Refusals { demands_keys, revoked: self.revoked.lock().clone() }
+    }
+
+    /// The revoked keys that the last answer of the metadata servers has lacked.
+    pub(super) fn forgotten(&self) -> Vec<KeySerial> {
+        let Some(trust) = self.trust.read().clone() else { return Vec::new() };
+        let revoked = self.revoked.lock();
+        revoked.iter().copied().filter(|serial| trust.revoked.binary_search(serial).is_err()).collect()
     }
 }
 
 fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Token>) -> Result<(), RpcError> {
-    if trust.revoked.binary_search(&key.serial).is_ok() {
-        return Err(Denial::Forbidden.of(key, "is revoked: ask an admin for a new one"));
-    }
     let scope =
         || token.filter(|token| trust.signing.as_ref().is_some_and(|s| s.verifies(key.serial, token)));
     let scope = || scope().map(|token| token.scope);

@@ -54,6 +54,7 @@ mod relay;
 mod replacement_id;
 mod replica_check;
 mod report;
+mod revocations;
 mod runner;
 mod scrub;
 mod search;

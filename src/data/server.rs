@@ -17,7 +17,7 @@ use super::{
     catch_up, directories, disk_balancer, hand_over, health_checks, history_check, membership, reclaim,
     report, scrub, skipped_replicas,
 };
-use crate::config::{DataConfig, resources};
+use crate::config::{DataConfig, KEY_IS_MISSING, is_loopback, resources};
 use crate::net::{Key, Limits, Server};
 use crate::runtime::disk::Disk;
 use crate::runtime::{self, Tasks};
@@ -39,6 +39,9 @@ pub enum StartError {
         /// A message that names the address, gives the cause, and says what to do.
         reason: String,
     },
+    /// The server has lost its key.
+    #[error("{KEY_IS_MISSING}")]
+    Keyless,
 }
 
 /// A running data server.
@@ -127,26 +130,33 @@ impl DataServer {
             .await
             .map_err(|e| StartError::Listen { address: listen, reason: e.to_string() })?;
         let given = config.meta_servers.iter().cloned().map(NodeAddress).collect();
+        let is_open = key.is_none() && !config.allow_keyless && !is_loopback(&config.listen);
         let meta = MetaChannels::new(given, node, &config.name, cluster, key);
-        let open =
-            move || BlockStore::open(disk, store_config, survey).map(|s| (s.high_water(), Arc::new(s)));
+        let open = move || {
+            BlockStore::open(disk, store_config, survey).map(|s| (s.high_water(), s.refusals(), Arc::new(s)))
+        };
         // An interrupted announcement is out of date anyway.
-        let (high_water, store) = tokio::select! {
+        let (high_water, refusals, store) = tokio::select! {
             biased;
             opened = runtime::blocking("open-store", open) => opened?,
             never = health_checks::announce_start(&meta, node, &config.name), if cluster.is_some() => match never {},
         };
+        if is_open && refusals.demands_keys {
+            return Err(StartError::Keyless);
+        }
         let local = server.local_addr();
         if config.advertise.is_empty() {
             config.advertise = local.to_string();
         }
         let address = config.address();
         let core = Arc::new(DataCore::new(config, address, store, server, meta, high_water));
+        core.guard.refuse(refusals.revoked.iter().copied());
         if late.set(Entrance(core.clone())).is_err() {
             unreachable!("the entrance is set once, here");
         }
 
         spawn_tasks(&core, tasks);
+        tasks.spawn_until_stop("revocations", super::revocations::run(core.clone(), refusals));
         logs::info!(node = %core.node, name = %core.config.name, address = %core.address,
             block_count = core.store.block_count(), "data server listens");
         Ok(Self { core, local, tasks: tasks.clone() })
@@ -200,8 +210,6 @@ impl DataServer {
 fn spawn_tasks(core: &Arc<DataCore>, tasks: &Tasks) {
     let stop = || tasks.stopping();
     tasks.spawn("membership", membership::run(core.clone(), stop()));
-    let guarded = core.clone();
-    tasks.spawn_until_stop("guard", async move { guarded.guard.follow(&guarded.meta).await });
     let holder = core.clone();
     let stopping = stop();
     tasks.spawn("chunks", async move { holder.chunks.expire(stopping).await });

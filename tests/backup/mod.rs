@@ -9,6 +9,7 @@ mod mirrors;
 mod nights;
 mod refusals;
 mod retention;
+mod revocations;
 mod rounds;
 mod snapshots;
 mod streams;

@@ -138,8 +138,12 @@ blocks() { p locate --json "$1" | grep -o '"block": *"[^"]*"'; }
 p fs clone /src /clone
 same m/clone two
 fails exists p fs clone /src@one /clone
-p --key "$bound_key" fs clone /src@one /src/clone
-same m/src/clone one
+fails 'make a device' p --key "$bound_key" fs clone /src@one /src/clone
+mkdir m/src/tools && cp -a m/src/{big,program} m/src/tools
+p --key "$bound_key" fs clone /src/tools /src/clone 2>said
+grep 'left out' said
+cmp m/src/{,clone/}big
+is "$(stat -c %a:%u m/src/clone/program)" 755:7
 blocks /src/big >shared
 blocks /clone/big | diff - shared
 mount_on bound --key "$bound_key"

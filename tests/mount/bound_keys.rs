@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use pohmelfs_base::types::limits::{KeyLimit, LimitedKey};
-use pohmelfs_base::types::{KeyInfo, KeyUsers};
+use pohmelfs_base::types::{KeyInfo, KeyUsers, SetAttr};
+use pohmelfs_client::Client;
 use pohmelfs_kit::keyed::{Keyed, key_for};
 use pohmelfs_kit::mounts::{Mount, possible};
 use pohmelfs_kit::{Cluster, until};
@@ -87,11 +88,51 @@ async fn a_mount_keeps_to_the_bounds_of_its_key() {
     }
     // One mount reads what another has written to a file that is still open.
     assert_eq!(sh(&any.dir, 0, "exec 3> open; echo seen >&3; cat ../reader/open").unwrap(), "seen");
+    no_privileges_are_created([&any, &holder], &admin).await;
+    a_chmod_closes_the_snapshots_too([&any, &squashed, &one], &admin).await;
     root_passes_no_closed_directory_by_a_cached_name(&squashed);
     a_refused_lookup_harms_no_other_user(&keyed).await;
     the_last_of_many_groups_count(&any, &squashed);
-    root_links_only_what_its_mapped_user_may(&any, [&squashed, &holder, &one]);
+    root_links_only_what_its_mapped_user_may(&any, [&squashed, &holder, &one], &admin).await;
     an_unpacked_file_costs_two_updates(&keyed.cluster, &squashed).await;
+}
+
+async fn chmod(admin: &Client, path: &str, mode: u32) {
+    admin.setattr(path, SetAttr { mode: Some(mode), ..SetAttr::default() }, true).await.unwrap();
+}
+
+/// A setuid program or a device would work on other machines, beyond the bounds of the key.
+async fn no_privileges_are_created(mounts: [&Mount; 2], admin: &Client) {
+    for mount in mounts {
+        sh(&mount.dir, 0, "mkdir p; chmod g+s p; cd p; touch a b c d e f g h").unwrap();
+        for script in ["chmod u+s p/h", "chmod g+s p/h", "mknod p/disk b 8 0"] {
+            assert!(sh(&mount.dir, 0, script).expect_err(script).contains("not permitted"));
+        }
+        chmod(admin, "/home/photos/p/h", 0o6755).await;
+        assert_eq!(sh(&mount.dir, 0, "echo >> p/h; sync p/h; stat -c %a p/h; rm -r p").unwrap(), "755");
+    }
+}
+
+/// Ann cannot remove the snapshot that has caught her mistake.
+async fn a_chmod_closes_the_snapshots_too(mounts: [&Mount; 3], admin: &Client) {
+    let ann = |script| sh(&mounts[0].dir, 3000, script).expect(script);
+    ann(
+        "mkdir -m755 diary; cd diary; echo secret > file; chmod 644 file; cp /bin/true program; chmod 755 program",
+    );
+    chmod(admin, "/home/photos/diary/program", 0o4755).await;
+    admin.create_snapshot("/home/photos", "open").await.unwrap();
+    let read = "cat .snapshot/open/diary/file";
+    let readers = || mounts.map(|mount| sh(&mount.dir, 1000, read).is_ok());
+    for path in ["diary/file", "diary"] {
+        assert_eq!(readers(), [true; 3]);
+        sh(&mounts[0].dir, 3000, &format!("chmod go= {path}")).unwrap();
+        assert_eq!(readers(), [false; 3], "{path}");
+        assert_eq!(ann(read), "secret");
+        ann("chmod go+rX diary diary/file");
+    }
+    assert!(
+        sh(&mounts[0].dir, 1000, ".snapshot/open/diary/program").unwrap_err().contains("Permission denied")
+    );
 }
 
 /// The writer may change the file, but cannot create a conflict copy beside it.
@@ -178,11 +219,13 @@ fn the_last_of_many_groups_count(any: &Mount, squashed: &Mount) {
     assert!(member("ls other").unwrap_err().contains("Permission denied"));
 }
 
-fn root_links_only_what_its_mapped_user_may(any: &Mount, bound: [&Mount; 3]) {
+async fn root_links_only_what_its_mapped_user_may(any: &Mount, bound: [&Mount; 3], admin: &Client) {
     let is_protected = fs::read_to_string("/proc/sys/fs/protected_hardlinks").unwrap().trim() != "0";
-    let prepare = "mkdir -m 777 links; cd links; for m in 600 644 666 4777 2777; do : >$m; chmod $m $m; done
-        mkfifo -m 666 fifo; sync .";
+    let prepare = "mkdir -m 777 links; cd links; for m in 600 644 666; do : >$m; chmod $m $m; done
+        touch 4777 2777; mkfifo -m 666 fifo; sync .";
     sh(&any.dir, 0, prepare).unwrap();
+    chmod(admin, "/home/photos/links/4777", 0o4777).await;
+    chmod(admin, "/home/photos/links/2777", 0o2777).await;
     for (number, mount) in bound.into_iter().enumerate() {
         for source in ["600", "644", "666", "4777", "2777", "fifo"] {
             let linked = sh(&mount.path("links"), 0, &format!("ln {source} {source}-{number}"));

@@ -201,9 +201,11 @@ async fn the_helper_mounts_what_fstab_says() {
     // The mount must show the same source as fstab: that is how a second `mount -a` recognizes it.
     let (shown, options) = mounted(&dir).unwrap();
     assert_eq!(shown, source);
-    // `suid` and `dev` are defaults of mount(8). The helper must apply them, although mount(8) does not pass
-    // them on.
-    assert!(!options.iter().any(|option| ["nosuid", "nodev"].contains(&option.as_str())), "{options:?}");
+    // Privileges that another machine has given to a file work only where `suid` or `dev` asks for that.
+    assert!(
+        ["nosuid", "nodev"].iter().all(|flag| options.iter().any(|option| option == flag)),
+        "{options:?}"
+    );
     std::fs::write(dir.join("file"), "text").unwrap();
     let mut umount = Command::new("umount");
     umount.arg(&dir);

@@ -62,7 +62,8 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         ops::delegation::admit(txn, update)?;
         let at = later(txn, command.at)?;
         let rights = access::rights_of(&txn.records, cred)?;
-        let caller = Caller { at, session: *session, request: *request, cred, rights };
+        let is_confined = super::inodes::privileges::bind(&txn.records, cred)?;
+        let caller = Caller { at, session: *session, request: *request, cred, rights, is_confined };
         edits::admit(&txn.records, (*session, *request), update)?;
         txn.deferrable = update.writes().then_some((*session, *request));
         let reply =
@@ -113,7 +114,10 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
         Op::Audit(step) => Ok(feed::deeds::step(txn, at, step)?),
         Op::Clock { .. } => Ok(UpdateReply::Done),
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
-        Op::Rights(step) => ops::rights::step(txn, at, step),
+        Op::Rights(step) => {
+            let reply = ops::rights::step(txn, at, step)?;
+            super::objects::access_keys::follow_revocation(txn, step).map(|()| reply)
+        }
         Op::LimitKey(limit) => super::key_limits::set(txn, limit),
         Op::Restore(step) => restore::steps::restore(txn, at, step),
         Op::Backup(step) => ops::backup::backup(txn, at, step),
@@ -227,7 +231,7 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::Replace(replace) => ops::replace::replace(txn, caller, replace),
         Update::Object(update) => super::objects::updates::update(txn, caller, update),
         Update::Versions(update) => super::versions::update(txn, caller, update),
-        Update::AccessKey(update) => super::objects::access_keys::update(txn, update),
+        Update::AccessKey(update) => super::objects::access_keys::update(txn, caller.at, update),
         Update::Claim { inode, number } => ops::claim::begin(txn, caller, *inode, *number),
         Update::MakeClaimed { make, number } => ops::claim::make(txn, caller, make, *number),
         Update::Delegation(update) => {

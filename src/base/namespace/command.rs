@@ -229,4 +229,6 @@ pub(super) struct Caller<'a> {
     /// The credentials against which permissions are checked: `cred`, or root's if the client has checked the
     /// caller's permissions already (see `access::rights_of`).
     pub(super) rights: &'a Cred,
+    /// True if the rules of `inodes/privileges` apply. The steps of a batch take it from their sender.
+    pub(super) is_confined: bool,
 }

@@ -16,6 +16,8 @@ pub struct Cred {
 
 /// A number that no group can have: `chown(2)` takes it for "unchanged".
 const NO_GROUP: u32 = u32::MAX;
+/// The first supplementary group of a caller with a confined key.
+const CONFINED: u32 = u32::MAX - 2;
 
 impl Cred {
     /// Maximum number of supplementary groups a request carries; more are refused. (Linux allows 65,536 to a
@@ -41,6 +43,23 @@ impl Cred {
     #[must_use]
     pub fn is_vouched(&self) -> bool {
         self.groups.last() == Some(&NO_GROUP)
+    }
+
+    /// Marks the caller as the holder of a confined key. The mark only takes rights away, so a client gains
+    /// nothing by setting it. In a full list it takes the place of a group, but not of the mark at the end.
+    pub fn confine(&mut self) {
+        if !self.is_confined() {
+            if self.groups.len() == Self::GROUPS_MAX {
+                self.groups.remove(Self::GROUPS_MAX - 2);
+            }
+            self.groups.insert(0, CONFINED);
+        }
+    }
+
+    /// True after [`Cred::confine`].
+    #[must_use]
+    pub fn is_confined(&self) -> bool {
+        self.groups.first() == Some(&CONFINED)
     }
 
     /// The superuser.
@@ -91,7 +110,9 @@ mod tests {
         let cred = Cred::vouched(5, 6, vec![7]);
         assert!(cred.is_vouched() && cred.in_group(6) && cred.in_group(7) && !cred.in_group(8));
         assert!(!Cred { uid: 5, gid: 6, groups: vec![7] }.is_vouched() && !Cred::root().is_vouched());
-        let crowded = Cred::vouched(5, 6, vec![7; 300]);
-        assert_eq!((crowded.groups.len(), crowded.is_vouched()), (Cred::GROUPS_MAX, true));
+        let mut crowded = Cred::vouched(5, 6, vec![7; 300]);
+        assert!(!crowded.is_confined());
+        crowded.confine();
+        assert!(crowded.groups.len() == Cred::GROUPS_MAX && crowded.is_vouched() && crowded.is_confined());
     }
 }

@@ -104,6 +104,10 @@ impl Level {
     pub const FIRM_LEASES: Self = Self(9);
     /// From this level on, a report of access times recalls no lease.
     pub const QUIET_ACCESS_TIMES: Self = Self(9);
+    /// From this level on, a confined key gives no file privileges.
+    pub const CONFINED_PRIVILEGES: Self = Self(9);
+    /// From this level on, the revocation list has access keys too.
+    pub const REVOKED_ACCESS_KEYS: Self = Self(9);
     /// The oldest level at which a cluster serves clients. Below it, a cluster only migrates.
     pub const SERVED: Self = Self(8);
     /// The newest level that this program knows.

@@ -271,6 +271,12 @@ impl AccessKey {
     pub const LEN_MAX: usize = 1024;
     /// Longest name, in bytes.
     pub const NAME_LEN_MAX: usize = 64;
+
+    /// The number that stands for this key in the revocation list.
+    #[must_use]
+    pub fn serial(&self) -> super::KeySerial {
+        super::KeySerial(xxhash_rust::xxh3::xxh3_64(self.id.as_bytes()))
+    }
 }
 
 /// Leaves out the secret.

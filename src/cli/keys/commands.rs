@@ -184,14 +184,10 @@ struct RenewArgs {
 }
 
 impl KeysArgs {
-    /// The directory to work in. If the usual one has no authority, the one beside the caller's key is meant,
-    /// as after `pohmelfs try`. Only `init` is about a new cluster.
+    /// The directory to work in. Only `init` is about a new cluster.
     fn dir(&self, global: &Global) -> PathBuf {
-        let is_usual = matches!(self.command, Command::Init { .. }) || KeyFolder::exists(Path::new(FOLDER));
-        let beside =
-            global.named_key().and_then(|key| Some(std::path::absolute(key).ok()?.parent()?.to_owned()));
-        let beside = beside.filter(|dir| !is_usual && KeyFolder::exists(dir));
-        self.dir.clone().or(beside).unwrap_or_else(|| FOLDER.into())
+        let usual = matches!(self.command, Command::Init { .. }).then_some(Path::new(FOLDER));
+        KeyFolder::meant(self.dir.as_deref().or(usual), global)
     }
 }
 
@@ -225,7 +221,7 @@ pub(in crate::cli) async fn run(global: &Global, args: &KeysArgs) -> Result<Exit
         }
         Command::Renew(args) => renew(KeyFolder::open(dir)?, args)?,
         Command::Revoke { name } => revoke(&as_admin(global, dir), dir, name).await?,
-        Command::S3(command) => Box::pin(super::s3::run(&as_admin(global, dir), command)).await?,
+        Command::S3(command) => Box::pin(super::s3::run(&as_admin(global, dir), dir, command)).await?,
         Command::Login { hours } => {
             let key = as_admin(global, dir).key()?;
             let key =

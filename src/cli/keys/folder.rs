@@ -4,6 +4,7 @@
 //! authority.secret    signs keys
 //! authority.crt       for browsers and curl; not secret
 //! keys.json           details of each key, so that a key can be renewed and revoked without its file
+//! revoked-s3.json     the serials of revoked access keys, for a restore
 //! NAME.key            each key
 //! ```
 //!
@@ -15,10 +16,11 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::own::forbid_core_files;
-use crate::cli::Failure;
+use crate::cli::{Failure, Global};
 use crate::config::Host;
 use crate::net::{Authority, Key, read_secret};
 use crate::runtime;
@@ -36,6 +38,7 @@ const EARLY_DAYS: i64 = 2;
 const DAY_SECS: i64 = 86_400;
 const AUTHORITY: &str = "authority.secret";
 const LIST: &str = "keys.json";
+const REVOKED_S3: &str = "revoked-s3.json";
 
 /// One key of the list in `keys.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -91,11 +94,20 @@ impl KeyFolder {
         path.join(format!("{name}.key"))
     }
 
-    pub(super) fn exists(path: &Path) -> bool {
+    /// The directory that a command means: the `given` one, or else the usual one. If that has no authority,
+    /// the one beside the caller's key is meant, as after `pohmelfs try`.
+    pub(in crate::cli) fn meant(given: Option<&Path>, global: &Global) -> PathBuf {
+        let beside =
+            global.named_key().and_then(|key| Some(std::path::absolute(key).ok()?.parent()?.to_owned()));
+        let beside = beside.filter(|dir| !Self::exists(Path::new(FOLDER)) && Self::exists(dir));
+        given.map(Path::to_owned).or(beside).unwrap_or_else(|| FOLDER.into())
+    }
+
+    pub(in crate::cli) fn exists(path: &Path) -> bool {
         !matches!(path.join(AUTHORITY).try_exists(), Ok(false))
     }
 
-    pub(super) fn open(path: &Path) -> Result<Self, Failure> {
+    pub(in crate::cli) fn open(path: &Path) -> Result<Self, Failure> {
         if !Self::exists(path) {
             return Err(Failure::usage(format!(
                 "{} has no {AUTHORITY}: name the directory of the cluster's keys with --dir. Only a cluster that has no keys yet begins with `pohmelfs keys init`",
@@ -107,15 +119,8 @@ impl KeyFolder {
 
     fn read(path: &Path, lock: File) -> Result<Self, Failure> {
         let secret = path.join(AUTHORITY);
-        let list = path.join(LIST);
         let authority = Authority::from_text(&read_secret(&secret)?).map_err(|e| e.at(&secret))?;
-        let entries = match fs::read_to_string(&list) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            // Some editors begin a file with a byte order mark.
-            read => read
-                .and_then(|json| Ok(serde_json::from_str(json.trim_start_matches('\u{feff}'))?))
-                .map_err(at(&list))?,
-        };
+        let entries = read_list(&path.join(LIST))?;
         Ok(Self { path: path.to_owned(), authority, entries, _lock: lock })
     }
 
@@ -174,10 +179,24 @@ impl KeyFolder {
     }
 
     /// The key `holder` with a server's role. It stays in memory, and has the same name and serial.
-    pub(super) fn as_server(&self, holder: &KeyInfo) -> Result<Key, Failure> {
+    pub(in crate::cli) fn as_server(&self, holder: &KeyInfo) -> Result<Key, Failure> {
         let mut info = holder.clone();
         info.role = KeyRole::Server;
         Ok(self.authority.key(&info)?)
+    }
+
+    /// The serials of all revoked keys and access keys.
+    pub(in crate::cli) fn revoked(&self) -> Result<Vec<KeySerial>, Failure> {
+        let mut all = read_list(&self.path.join(REVOKED_S3))?;
+        all.extend(self.entries.iter().filter(|entry| entry.revoked).map(|entry| entry.key.serial));
+        Ok(all)
+    }
+
+    pub(super) fn note_revoked_access_key(&self, serial: KeySerial) -> Result<(), Failure> {
+        let file = self.path.join(REVOKED_S3);
+        let mut all = read_list(&file)?;
+        all.push(serial);
+        write_secret(&file, &serde_json::to_vec_pretty(&all).map_err(Failure::new)?, None)
     }
 
     pub(super) fn save(&self) -> Result<(), Failure> {
@@ -212,6 +231,17 @@ impl KeyFolder {
         let authority = self.authority.without_former();
         save_authority(&self.path, &authority)?;
         Ok(Self { authority, ..self })
+    }
+}
+
+/// The list in a JSON file; empty if there is no such file.
+fn read_list<T: DeserializeOwned>(file: &Path) -> Result<Vec<T>, Failure> {
+    match fs::read_to_string(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        // Some editors begin a file with a byte order mark.
+        read => read
+            .and_then(|json| Ok(serde_json::from_str(json.trim_start_matches('\u{feff}'))?))
+            .map_err(at(file)),
     }
 }
 

@@ -2,13 +2,16 @@
 //!
 //! Holds: only `add` prints a secret.
 
+use std::path::Path;
+
 use clap::{Args, Subcommand};
 use comfy_table::Cell;
 use serde_json::{Value, json};
 
+use super::folder::KeyFolder;
 use super::limits::{Limits, Rates, no_access_key};
 use crate::cli::connect::connect;
-use crate::cli::{Failure, Global};
+use crate::cli::{Failure, Global, text};
 use crate::client::{Client, ClientOptions};
 use crate::s3::new_access_key;
 use crate::types::limits::LimitedKey;
@@ -97,23 +100,34 @@ fn name(text: &str) -> Result<String, &'static str> {
     fits.then(|| text.to_owned()).ok_or("give 1 to 64 letters, digits, '-', '_', '.' or '@'")
 }
 
-pub(super) async fn run(global: &Global, command: &Command) -> Result<String, Failure> {
+pub(super) async fn run(global: &Global, dir: &Path, command: &Command) -> Result<String, Failure> {
     let client = connect(global, ClientOptions::default()).await?;
     let report = match command {
         Command::Add(args) => add(&client, args).await,
         Command::List { json } => list(&client, *json).await,
         Command::Limit { name, rates } => rates.set_for_access_key(&client, name).await,
-        Command::Revoke { name } => match client
-            .change_access_keys(AccessKeyUpdate::Revoke(name.clone()))
-            .await
-        {
-            Ok(()) => Ok(format!("The access key {name} is revoked. Gateways refuse it within a second.\n")),
-            Err(error) if error.is_not_found() => Err(no_access_key(name)),
-            Err(error) => Err(error.into()),
-        },
+        Command::Revoke { name } => revoke(&client, dir, name).await,
     };
     client.close().await;
     report
+}
+
+/// Revokes a key in the cluster, and notes that in the directory of the keys, if this machine has it.
+async fn revoke(client: &Client, dir: &Path, name: &str) -> Result<String, Failure> {
+    let keys = client.access_keys().await?;
+    let key =
+        keys.iter().find(|key| key.name == name || key.id == name).ok_or_else(|| no_access_key(name))?;
+    match client.change_access_keys(AccessKeyUpdate::Revoke(name.to_owned())).await {
+        Err(error) if error.is_not_found() => return Err(no_access_key(name)),
+        revoked => revoked?,
+    }
+    if KeyFolder::exists(dir)
+        && let Err(failure) =
+            KeyFolder::open(dir).and_then(|folder| folder.note_revoked_access_key(key.serial()))
+    {
+        text::complain(&format!("only the servers remember this revocation: {failure}"));
+    }
+    Ok(format!("The access key {name} is revoked. Gateways refuse it within a second.\n"))
 }
 
 async fn add(client: &Client, args: &AddArgs) -> Result<String, Failure> {

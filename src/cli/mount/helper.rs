@@ -19,9 +19,6 @@ use crate::mount::unmount;
 
 /// The names under which mount(8) runs this program.
 const NAMES: [&str; 2] = ["mount.pohmelfs", "mount.fuse.pohmelfs"];
-/// These options are defaults of mount(8): they apply unless `nosuid` or `nodev` is given. But up to version
-/// 2.38, libmount does not pass these defaults on to a helper. So this helper adds them itself.
-const MEANT: &str = "suid,dev";
 /// The default port of a metadata server.
 const PORT: &str = "7000";
 
@@ -70,8 +67,7 @@ fn translate_umount(mut args: impl Iterator<Item = OsString>) -> Vec<OsString> {
 }
 
 fn translate(args: Vec<OsString>) -> Vec<OsString> {
-    // The last of two contradicting options counts, so the defaults come first.
-    let mut out: Vec<OsString> = vec!["mount".into(), "-o".into(), MEANT.into()];
+    let mut out: Vec<OsString> = vec!["mount".into()];
     let mut plain = Vec::new();
     let mut args = args.into_iter();
     while let Some(arg) = args.next() {
@@ -132,8 +128,6 @@ mod tests {
         let args = ["h:7001:/sub", "/mnt", "-n", "-t", "pohmelfs", "-o", "rw,ro", "-f"].map(OsString::from);
         let wanted = [
             "mount",
-            "-o",
-            "suid,dev",
             "-o",
             "rw,ro",
             "--fake",

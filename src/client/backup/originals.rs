@@ -49,6 +49,9 @@ pub(super) fn stand_in(
     if !caller.in_group(gid) {
         mode &= !0o2000;
     }
+    if caller.is_confined() && copy.kind != FileKind::Dir {
+        mode &= !0o6000;
+    }
     let is_withheld = |name: &Bytes| needs_root(name) || name.starts_with(ORIGINAL_PREFIX);
     let mut kept = CopiedAttributes { mode, uid, gid, ..set.clone() };
     kept.xattrs.retain(|(name, _)| !is_withheld(name) && (name != ACCESS_LIST || with_list.is_some()));

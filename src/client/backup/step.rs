@@ -207,8 +207,8 @@ pub(super) fn relative(path: &[Name]) -> PathBuf {
 /// What to do if making an inode gives EPERM.
 pub(super) fn advice_for(kind: FileKind) -> Option<&'static str> {
     matches!(kind, FileKind::CharDev | FileKind::BlockDev).then_some(
-        "only root can make a device: write the target as root, or remove the device from the source \
-         before the next snapshot or backup",
+        "only root can make a device: write the target as root, with a key for all files, or remove the \
+         device from the source before the next snapshot or backup",
     )
 }
 

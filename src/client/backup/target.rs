@@ -91,7 +91,10 @@ pub(super) struct TargetTree<'a> {
 
 impl<'a> TargetTree<'a> {
     pub(super) fn new(client: &'a Client, top: InodeId, progress: &'a Progress) -> Self {
-        let caller = client.as_key_user().cred().clone();
+        let mut caller = client.as_key_user().cred().clone();
+        if client.core.connection.tokens.is_confined() {
+            caller.confine();
+        }
         Self {
             client,
             caller,
@@ -578,8 +581,18 @@ impl<'a> TargetTree<'a> {
         }
         let atime = Some(SetTime::At(set.atime));
         let mtime = Some(SetTime::At(set.mtime));
-        let mode = (attr.kind != FileKind::Symlink).then_some(mode);
-        client.setattr_at(inode, SetAttr { mode, atime, mtime, ..SetAttr::default() }, false).await.map(drop)
+        let finish = |mode| {
+            let mode = (attr.kind != FileKind::Symlink).then_some(mode);
+            client.setattr_at(inode, SetAttr { mode, atime, mtime, ..SetAttr::default() }, false)
+        };
+        // A confined key gives no program setuid or setgid.
+        if self.caller.is_confined() && attr.kind != FileKind::Dir && mode & 0o6000 != 0 {
+            if self.if_permitted(finish(mode).await)? {
+                return Ok(());
+            }
+            mode &= !0o6000;
+        }
+        finish(mode).await.map(drop)
     }
 
     /// Sets owner and group, or at least the group, as far as the caller may. Returns those that result.

@@ -51,7 +51,11 @@ impl Core {
         packing: PublishPacking,
     ) -> Option<UpdateResult> {
         is_loggable(update).then_some(())?;
-        let cred = &*self.connection.tokens.mapped(cred);
+        let mut cred = self.connection.tokens.mapped(cred);
+        if self.connection.tokens.is_confined() {
+            cred.to_mut().confine();
+        }
+        let cred = &*cred;
         let _reservation = self.charge_now(session, Charge::Logged(cred, update), true).ok()?;
         let result = self.delegations.log_now(&self.connection, session, cred, update, packing)?;
         Some(result.inspect(|reply| self.follow_payer(update, reply)))

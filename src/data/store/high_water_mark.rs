@@ -1,26 +1,13 @@
 //! The high-water mark: the newest state of the metadata that this server has seen.
 //!
-//! ```text
-//! DIR/pohmelfs-data.witness    version u8, 1 | `HighWaterMark`, bincode | crc32c of both, little-endian
-//! ```
-//!
-//! Holds: the file is replaced as a whole. Of the files of all directories, the one written last counts.
+//! Holds: of the files of all directories, the one written last counts.
 //! Not here: what follows from it (`data/history_check`).
-
-use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::directory::{BLOCK_PATIENCE, Directory};
-use super::{BlockStore, DirectoryState, StoreError};
-use crate::types::codec;
+use super::side_files::SideFile;
+use super::{BlockStore, StoreError};
 use crate::wire::history::Mark;
-
-const FILE: &str = "pohmelfs-data.witness";
-const TEMP: &str = "pohmelfs-data.witness.tmp";
-const VERSION: u8 = 1;
-/// More than any such file has.
-const LEN_MAX: usize = 256;
 
 /// What a data server remembers of the metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,58 +20,21 @@ pub(crate) struct HighWaterMark {
     pub is_in_doubt: bool,
 }
 
-impl HighWaterMark {
-    fn encode(&self) -> io::Result<Vec<u8>> {
-        let mut bytes = codec::encode(&(VERSION, self)).map_err(io::Error::other)?;
-        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
-        Ok(bytes)
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let (body, crc) = bytes.split_last_chunk()?;
-        let (version, high_water): (u8, Self) = codec::decode(body).ok()?;
-        (version == VERSION && u32::from_le_bytes(*crc) == crc32c::crc32c(body)).then_some(high_water)
-    }
+impl SideFile for HighWaterMark {
+    const NAME: &'static str = "pohmelfs-data.witness";
+    const LEN_MAX: usize = 256;
 }
 
 impl BlockStore {
     /// The high-water mark that was written last; the default if no directory has one.
     pub(crate) fn high_water(&self) -> HighWaterMark {
-        let present =
-            self.directories.iter().filter(|directory| directory.state().0 != DirectoryState::Missing);
-        present.filter_map(read).max_by_key(|high_water| high_water.serial).unwrap_or_default()
+        self.side_files().max_by_key(|high_water: &HighWaterMark| high_water.serial).unwrap_or_default()
     }
 
     /// Durably writes the high-water mark into the first directory that takes it, or into all directories.
     pub(crate) fn keep_high_water(&self, high_water: HighWaterMark, in_all: bool) -> Result<(), StoreError> {
-        let mut kept = Err(StoreError::NoDirectory);
-        for (index, directory) in self.directories.iter().enumerate() {
-            if !directory.takes_writes() || self.is_leaving(index) || (kept.is_ok() && !in_all) {
-                continue;
-            }
-            let written = directory.with_files(BLOCK_PATIENCE, move |files| {
-                files.disk.replace(&files.path.join(FILE), &files.path.join(TEMP), &high_water.encode()?)
-            });
-            kept = kept.or(written.map_err(|source| {
-                directory.note_error("write", &source);
-                StoreError::Io { what: "write", path: directory.path.join(FILE), source }
-            }));
-        }
-        kept
+        self.keep_side_file(&high_water, in_all)
     }
-}
-
-fn read(directory: &Directory) -> Option<HighWaterMark> {
-    let read = directory.with_files(BLOCK_PATIENCE, |files| {
-        let bytes = files.disk.open(&files.path.join(FILE))?.read_at(0, LEN_MAX)?;
-        HighWaterMark::decode(&bytes).ok_or_else(|| io::Error::other("it is damaged"))
-    });
-    if let Err(error) = &read
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        logs::warn!(dir = %directory.path.display(), reason = %error, "cannot read {FILE}; it will be written anew");
-    }
-    read.ok()
 }
 
 #[cfg(test)]

@@ -360,7 +360,9 @@ fn look(disk: &dyn Disk, path: &Path) -> Result<FoundDirectory, StoreError> {
             LOCK | TEMP | "lost+found" => true,
             BLOCKS => folders_are_empty(disk, &path.join(BLOCKS)),
             // The server may write these onto a new disk before it notices that the old one is gone.
-            name => ["witness", "scrub"].iter().any(|note| name.starts_with(&format!("{FILE}.{note}"))),
+            name => {
+                ["witness", "refused", "scrub"].iter().any(|note| name.starts_with(&format!("{FILE}.{note}")))
+            }
         };
         if !empty {
             return Err(refuse(

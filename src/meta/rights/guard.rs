@@ -161,6 +161,11 @@ impl RightsGuard {
         if key.users != KeyUsers::Any {
             map_users(key.users, request);
         }
+        if key.is_confined()
+            && let Some(request) = update_in(request)
+        {
+            request.cred.confine();
+        }
         match mark_opener(request, key.serial) {
             _ if of_tenant.is_some() => Box::pin(self.admit_tenant(key, request, tokens, deadline)).await,
             Admitted::AsItIs if key.is_confined() => {

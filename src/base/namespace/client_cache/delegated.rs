@@ -188,7 +188,8 @@ impl DelegatedRecords {
     /// An inode that loses its last name is no longer delegated.
     pub fn change(&mut self, at: Timestamp, cred: &Cred, update: &Update) -> Option<UpdateResult> {
         let rights = access::rights_of(self, cred).ok()?;
-        let caller = Caller { at, session: self.session, request: RequestId(0), cred, rights };
+        let is_confined = crate::namespace::inodes::privileges::bind(self, cred).ok()?;
+        let caller = Caller { at, session: self.session, request: RequestId(0), cred, rights, is_confined };
         let mut delegation = self.delegation.clone();
         let mut txn = Txn::new(self);
         txn.records.is_authoritative = false;

@@ -5,13 +5,14 @@
 //! about a caller, so the kernel checks the permissions itself. The mount then *vouches* for the caller: it
 //! marks the request as already checked (decision 0023).
 
+use crate::namespace::command::Caller;
 use crate::namespace::store::acl::Extended;
 use crate::namespace::store::level_record;
 use crate::namespace::store::records::Inode;
 use crate::namespace::{View, ViewError};
 use crate::types::{Access, Cred, FsError, FsResult, Level};
 
-const S_ISUID: u32 = 0o4000;
+pub(super) const S_ISUID: u32 = 0o4000;
 /// Setgid bit of a mode.
 pub(in crate::namespace) const S_ISGID: u32 = 0o2000;
 const S_ISVTX: u32 = 0o1000;
@@ -96,10 +97,14 @@ fn keeps_setgid(gid: u32, cred: &Cred) -> bool {
     cred.is_root() || cred.in_group(gid)
 }
 
-/// The mode after a write or truncate by `cred`. Unless `cred` is root, a program file that is changed loses
-/// its setuid and setgid bits.
-pub(in crate::namespace) fn mode_after_write(inode: &Inode, cred: &Cred) -> u32 {
-    if cred.is_root() { inode.mode } else { mode_without_privileges(inode, cred) }
+/// The mode after a write or truncate. A program file that is changed loses its setuid and setgid bits,
+/// unless the caller is a root whose key is not confined.
+pub(in crate::namespace) fn mode_after_write(inode: &Inode, caller: &Caller<'_>) -> u32 {
+    match caller.rights {
+        _ if caller.is_confined => inode.mode & !(S_ISUID | S_ISGID),
+        cred if cred.is_root() => inode.mode,
+        cred => mode_without_privileges(inode, cred),
+    }
 }
 
 /// The mode after `cred` has changed the owner or the group. Unlike a write, this clears setuid and setgid
@@ -151,7 +156,7 @@ mod tests {
     use super::*;
     use crate::namespace::store::acl::{Extended, Named};
     use crate::namespace::store::records::tests::sample_inode;
-    use crate::types::FileKind;
+    use crate::types::{FileKind, RequestId, SessionId, Timestamp};
 
     fn file(mode: u32) -> Inode {
         Inode { mode, uid: 10, gid: 20, ..sample_inode(FileKind::File) }
@@ -212,6 +217,10 @@ mod tests {
     #[test]
     fn a_write_takes_setuid_and_an_executable_setgid() {
         let stranger = cred(11, 1, &[]);
+        let mode_after_write = |inode: &Inode, cred: &Cred| {
+            let (at, session, request) = (Timestamp(0), SessionId(1), RequestId(1));
+            mode_after_write(inode, &Caller { at, session, request, cred, rights: cred, is_confined: false })
+        };
         assert_eq!(mode_after_write(&file(0o6775), &stranger), 0o775);
         assert_eq!(mode_after_write(&file(0o2765), &cred(11, 20, &[])), 0o2765);
         assert_eq!(mode_after_write(&file(0o2765), &stranger), 0o765);

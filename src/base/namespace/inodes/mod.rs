@@ -9,5 +9,6 @@ pub(super) mod lookup;
 pub(super) mod mirror_seals;
 pub(super) mod object_notes;
 pub(super) mod policies;
+pub(super) mod privileges;
 pub(super) mod seals;
 pub(super) mod trashed;

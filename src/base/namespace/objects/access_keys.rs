@@ -10,10 +10,12 @@ use crate::namespace::store::records::{Record, records};
 use crate::namespace::store::view::{corrupt, scan};
 use crate::namespace::store::{keys, object_locks};
 use crate::namespace::txn::Step;
-use crate::namespace::{Txn, View, ViewError, dentry, key_limits};
+use crate::namespace::{Txn, View, ViewError, dentry, key_limits, ops};
 use crate::types::limits::LimitedKey;
 use crate::types::objects::{AccessKey, AccessKeyUpdate};
-use crate::types::{FsError, InodeId, Name, QueryReply, ROOT_INODE, UpdateReply, codec};
+use crate::types::{
+    FsError, InodeId, Level, Name, QueryReply, ROOT_INODE, RightsStep, Timestamp, UpdateReply, codec,
+};
 
 records! { AccessKey = "access key"; }
 
@@ -53,7 +55,7 @@ pub fn access_keys(view: &dyn View) -> Result<QueryReply, ViewError> {
     QueryReply::of_objects(&all(view)?).map_err(|e| corrupt(e.to_string()))
 }
 
-pub(crate) fn update(txn: &mut Txn<'_>, update: &AccessKeyUpdate) -> Step<UpdateReply> {
+pub(crate) fn update(txn: &mut Txn<'_>, at: Timestamp, update: &AccessKeyUpdate) -> Step<UpdateReply> {
     let all = all(&txn.records)?;
     let called = |word: &str| all.iter().find(|key| key.name == word || key.id == word);
     match update {
@@ -77,11 +79,31 @@ pub(crate) fn update(txn: &mut Txn<'_>, update: &AccessKeyUpdate) -> Step<Update
         }
         AccessKeyUpdate::Revoke(word) => {
             let key = called(word).ok_or(FsError::NotFound)?;
-            txn.records.delete(&keys::access_key(&key.name))?;
-            txn.records.delete(&object_locks::bypass_key(&key.id))?;
-            txn.records.delete(&object_locks::keeper_key(&key.id))?;
-            key_limits::lift(txn, &LimitedKey::AccessKey(key.id.clone()))?;
+            remove(txn, key)?;
+            // Half of the list is kept for the other keys, which stay valid without an entry.
+            if ops::level::is_reached(txn, Level::REVOKED_ACCESS_KEYS)?
+                && ops::rights::revoked_keys(&txn.records)?.len() < RightsStep::REVOKED_MAX / 2
+            {
+                ops::rights::list(txn, at, key.serial())?;
+            }
         }
     }
     Ok(UpdateReply::Done)
+}
+
+/// Removes the access key whose serial a step has revoked, as after the restore of an older dump.
+pub(in crate::namespace) fn follow_revocation(txn: &mut Txn<'_>, step: &RightsStep) -> Step<()> {
+    let RightsStep::Revoke(serial) = step else { return Ok(()) };
+    if !ops::level::is_reached(txn, Level::REVOKED_ACCESS_KEYS)? {
+        return Ok(());
+    }
+    all(&txn.records)?.iter().filter(|key| key.serial() == *serial).try_for_each(|key| remove(txn, key))
+}
+
+fn remove(txn: &mut Txn<'_>, key: &AccessKey) -> Step<()> {
+    txn.records.delete(&keys::access_key(&key.name))?;
+    txn.records.delete(&object_locks::bypass_key(&key.id))?;
+    txn.records.delete(&object_locks::keeper_key(&key.id))?;
+    key_limits::lift(txn, &LimitedKey::AccessKey(key.id.clone()))?;
+    Ok(())
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::xattr_record::{XATTR_COUNT_MAX, record_of, value_of};
 use crate::namespace::command::Caller;
-use crate::namespace::inodes::access;
+use crate::namespace::inodes::{access, privileges};
 use crate::namespace::store::acl::{self, Acl};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::Inode;
@@ -56,6 +56,7 @@ pub(super) fn set(
         return if list.is_some() { Err(FsError::Denied.into()) } else { Ok(UpdateReply::Done) };
     }
     access::require_owner(&inode, caller.rights)?;
+    privileges::admit_change(caller, &inode, inode.mode)?;
     let exists = match which {
         Which::Access => inode.acl.is_some(),
         Which::Default => default_of(&txn.records, id, &inode)?.is_some(),

@@ -78,7 +78,7 @@ pub(crate) fn clone(txn: &mut Txn<'_>, caller: &Caller<'_>, clone: &CloneRange) 
         inode.size = inode.size.max(to_offset + done);
         inode.used = used.of(inode.used);
         inode.home = inode.home.or(first_group);
-        inode.mode = access::mode_after_write(inode, caller.rights);
+        inode.mode = access::mode_after_write(inode, caller);
         inode.modified(caller.at);
         inode.attr(to)
     })?;

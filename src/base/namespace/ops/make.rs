@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::acl;
 use crate::namespace::command::Caller;
-use crate::namespace::inodes::access;
+use crate::namespace::inodes::{access, privileges};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{DentryRecord, Inode, StoredExtent};
 use crate::namespace::txn::Step;
@@ -35,6 +35,7 @@ pub(crate) fn make(txn: &mut Txn<'_>, caller: &Caller<'_>, make: &MakeNode) -> S
     if is_device && !cred.is_root() && !(is_whiteout && super::level::is_reached(txn, Level::CALLERS)?) {
         return Err(FsError::NotOwner.into());
     }
+    privileges::admit(caller, make.kind, make.mode, make.rdev)?;
     let is_dir = make.kind == FileKind::Dir;
     if is_dir && parent.nlink == u32::MAX {
         return Err(FsError::TooManyLinks.into());

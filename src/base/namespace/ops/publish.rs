@@ -95,7 +95,7 @@ pub(super) fn publish_with(
         if changes {
             inode.size = size;
             inode.home = home;
-            inode.mode = access::mode_after_write(inode, caller.rights);
+            inode.mode = access::mode_after_write(inode, caller);
             inode.modified(caller.at);
         }
         if let Some(times) = written {

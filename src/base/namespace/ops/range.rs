@@ -59,7 +59,7 @@ pub(crate) fn range(txn: &mut Txn<'_>, caller: &Caller<'_>, range: &RangeChange)
         }
         inode.size = size;
         inode.used = used.of(inode.used);
-        inode.mode = access::mode_after_write(inode, caller.rights);
+        inode.mode = access::mode_after_write(inode, caller);
         inode.changed(caller.at);
         inode.attr(id)
     })?;

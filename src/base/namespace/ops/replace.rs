@@ -7,7 +7,7 @@ use crate::namespace::Txn;
 use crate::namespace::command::Caller;
 use crate::namespace::contents::extents::Used;
 use crate::namespace::edits::{self, ExtentChange};
-use crate::namespace::inodes::access;
+use crate::namespace::inodes::{access, privileges};
 use crate::namespace::txn::Step;
 use crate::namespace::txn::usable::require_file;
 use crate::types::{Extent, FsError, MODE_BITS, NewContents, Publish, Replace, UpdateReply};
@@ -16,8 +16,9 @@ pub(crate) fn replace(txn: &mut Txn<'_>, caller: &Caller<'_>, replace: &Replace)
     let id = replace.inode;
     let old = txn.inode(id)?;
     require_file(&old)?;
-    if replace.mode.is_some() {
+    if let Some(mode) = replace.mode {
         access::require_owner(&old, caller.rights)?;
+        privileges::admit_change(caller, &old, mode)?;
     }
     let (size, home, used) = match &replace.contents {
         NewContents::Extents { extents, size } => {
@@ -47,7 +48,7 @@ pub(crate) fn replace(txn: &mut Txn<'_>, caller: &Caller<'_>, replace: &Replace)
         inode.home = if inode.used > 0 { home } else { None };
         inode.mode = match replace.mode {
             Some(mode) => access::mode_after_chmod(mode & MODE_BITS, inode.gid, caller.rights),
-            None => access::mode_after_write(inode, caller.rights),
+            None => access::mode_after_write(inode, caller),
         };
         inode.modified(caller.at);
         inode.mtime = replace.mtime.unwrap_or(caller.at);

@@ -32,7 +32,7 @@ pub(crate) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &RightsStep) -> Step<
             return Err(FsError::Quota.into());
         }
         RightsStep::Revoke(serial) => {
-            txn.records.put(&keys::revoked(serial.0), &Revoked { at })?;
+            list(txn, at, *serial)?;
             key_limits::lift(txn, &LimitedKey::Key(*serial))?;
         }
         RightsStep::Replace { after, key } => {
@@ -43,6 +43,15 @@ pub(crate) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &RightsStep) -> Step<
         }
     }
     Ok(UpdateReply::Done)
+}
+
+/// Enters a key or an access key into the revocation list.
+pub(in crate::namespace) fn list(
+    txn: &mut Txn<'_>,
+    at: Timestamp,
+    serial: KeySerial,
+) -> Result<(), ViewError> {
+    txn.records.put(&keys::revoked(serial.0), &Revoked { at })
 }
 
 /// The signing keys; none until a server with a key has been the leader.

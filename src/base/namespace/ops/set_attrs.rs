@@ -5,7 +5,7 @@ use crate::namespace::Txn;
 use crate::namespace::command::Caller;
 use crate::namespace::contents::extents::SIZE_MAX;
 use crate::namespace::edits::{self, ExtentChange};
-use crate::namespace::inodes::access;
+use crate::namespace::inodes::{access, privileges};
 use crate::namespace::store::records::Inode;
 use crate::namespace::txn::Step;
 use crate::types::{Access, Cred, FileKind, FsError, InodeId, MODE_BITS, SetAttrs, SetTime, UpdateReply};
@@ -20,6 +20,10 @@ pub(crate) fn set_attrs(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SetAttr
     check_owner(&inode, cred, set.uid, set.gid)?;
     if set.mode.is_some() {
         access::require_owner(&inode, cred)?;
+    }
+    if set.mode.or(set.uid).or(set.gid).is_some() {
+        let mode = set.mode.unwrap_or_else(|| access::mode_after_chown(&inode, cred));
+        privileges::admit_change(caller, &inode, mode)?;
     }
     check_times(&inode, cred, set.atime, set.mtime)?;
     if *set == crate::types::SetAttr::default() {
@@ -37,7 +41,7 @@ pub(crate) fn set_attrs(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SetAttr
     }
     let attr = txn.with_inode(*id, |inode| {
         if set.size.is_some() {
-            inode.mode = access::mode_after_write(inode, cred);
+            inode.mode = access::mode_after_write(inode, caller);
             inode.mtime = caller.at;
         }
         if set.uid.is_some() || set.gid.is_some() {

@@ -6,7 +6,7 @@
 use super::make::born;
 use crate::namespace::Txn;
 use crate::namespace::command::Caller;
-use crate::namespace::inodes::access;
+use crate::namespace::inodes::{access, privileges};
 use crate::namespace::store::keys;
 use crate::namespace::store::records::{Born, Inode, Orphan};
 use crate::namespace::txn::Step;
@@ -15,6 +15,7 @@ use crate::types::{FileKind, MakeUnnamed, UpdateReply};
 pub(crate) fn make(txn: &mut Txn<'_>, caller: &Caller<'_>, make: &MakeUnnamed) -> Step<UpdateReply> {
     let parent = txn.dir(make.parent)?;
     access::require_change(&parent, caller.rights)?;
+    privileges::admit(caller, FileKind::File, make.mode, 0)?;
 
     let (id, born) = born(txn, caller, make.parent, &parent, FileKind::File, make.mode, make.umask)?;
     let inode = Inode { nlink: 0, ..born };

@@ -153,6 +153,9 @@ pub(crate) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, set: &SetXattr) -> Ste
         return super::acl::set(txn, caller, set.inode, which, &set.value, set.mode);
     }
     may_change(txn, &inode, caller.rights, &set.name)?;
+    if caller.is_confined && set.name == CAPABILITY {
+        return Err(FsError::NotOwner.into());
+    }
     let key = keys::xattr(set.inode, &set.name);
     let exists = inode.xattr_count > 0 && txn.records.get(&key)?.is_some();
     match (set.mode, exists) {

@@ -51,7 +51,11 @@ impl Vault {
         let session = self.bench.session;
         let request = self.bench.request;
         locks::start_clock(&txn).unwrap();
-        match run(self, &mut txn, &Caller { at: self.at, session, request, cred, rights: cred }) {
+        match run(
+            self,
+            &mut txn,
+            &Caller { at: self.at, session, request, cred, rights: cred, is_confined: false },
+        ) {
             Err(Halt::Refused(refusal)) => return Err(refusal),
             other => other.unwrap(),
         }
