@@ -180,7 +180,6 @@ fn writers_that_outlive_their_sessions_lose_only_ranges_that_another_has_written
     });
     stage.hosts[META].is_paused = false;
     stage.run(async move {
-        writers.iter().for_each(|writer| writer.file.note_closed());
         for writer in &writers {
             writer.file.flush().await.unwrap();
         }

@@ -169,7 +169,6 @@ impl Writer {
             self.pause().await;
         }
         if file.flush_and_remind(&file.told()).await.is_err() {
-            file.note_closed();
             until_done(|| file.flush()).await;
         }
     }

@@ -10,24 +10,30 @@
 //! its only change is one of two publishes that were in flight ── yes ───────> they are stored again
 //! a publish has no answer ── yes ──> the file has its bytes ── yes ─────────> the rest is stored again
 //!                                                           └─ no ──────────> the writes are lost
-//! they would land on bytes of the other client, or behind its truncate ─────> the writes are lost
+//! they lie within the old size, or meet bytes or a truncate ── yes ─────────> the writes are lost
 //! ```
 //!
 //! Holds: the writes are kept or lost together, so none is published behind a gap. If the cluster cannot be
 //! asked, nothing changes, and the next call asks again. No read or `stat` shows them before that is decided.
+//! A new claim keeps other writers out from before the validation until the writes are published.
 //! Not here: saving lost writes elsewhere (`conflict_copy`), and reporting them (`lost_writes`).
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::File;
+use super::claimed_ranges::ClaimedRanges;
 use super::extents::{PieceSource, ReadPiece};
+use super::range_claims::RangeHistory;
 use super::unpublished::FileState;
 use super::write_buffer::Dirty;
+use super::{File, Inner};
 use crate::ClientError;
+use crate::coherence::claims::HeldClaim;
 use crate::connection::limits::exempt;
+use crate::connection::metadata::session::Session;
 use crate::fencing::{self, LockSet};
-use crate::types::{Attr, BLOCK_LEN_MAX, FsError};
+use crate::types::{Attr, BLOCK_LEN_MAX, FsError, RangeClaim, Update};
 use crate::wire::Applied;
 
 /// A writer that takes a claim looks at the file again if its last look is older than this. Writers that take
@@ -61,17 +67,17 @@ impl File {
         // An update in flight may have published bytes before the session ended.
         self.settle_earlier(state).await?;
         let had_locks = old.has_lost_locks(self.inode());
+        let mut claim = None;
         let obstacle = if old.is_evicted() {
             Some("an operator has evicted the client")
         } else if had_locks || state.locks.has_lost() {
             // Published now, the bytes would overwrite what the next holder of the lock has written.
             Some("they were written under a lock that is lost")
-        } else if !state.is_published() && self.conflicts(state).await? {
-            Some("another client has changed the file during an outage")
-        } else if !state.is_published() && core.is_sealed(self.inode()).await? {
-            Some("the file's bucket keeps versions by now, so only S3 may change it")
-        } else {
+        } else if state.is_published() {
             None
+        } else {
+            claim = self.claim_in(&new).await?;
+            self.obstacle_in_cluster(state).await?
         };
         if let Some(reason) = obstacle {
             self.save_conflict(state).await?;
@@ -82,10 +88,48 @@ impl File {
         }
         state.in_doubt = 0;
         state.leave_session(&core.transfers.failed);
+        if let Some(claim) = claim
+            && !state.is_published()
+        {
+            *self.0.claimed_ranges.lock() = ClaimedRanges::new(claim.number, RangeClaim::WHOLE);
+            state.claim = Some(claim);
+            self.reserve(state, &RangeClaim::WHOLE);
+        }
         let mut handle = self.0.handle.lock();
         let mut old = std::mem::replace(&mut *handle, new.hold(self.inode()));
         handle.writing = old.writing.take();
         if had_locks { Err(expired) } else { Ok(()) }
+    }
+
+    /// Claims the whole file in its next session. `None` if the cluster refuses that, and so the writes too.
+    async fn claim_in(&self, session: &Arc<Session>) -> Result<Option<HeldClaim>, ClientError> {
+        let core = self.core();
+        let mut claim = core.claims.begin();
+        claim.belongs_to(Arc::<Inner>::downgrade(&self.0));
+        let update = Update::Claim { inode: self.inode(), number: claim.number };
+        let deadline = core.deadline();
+        loop {
+            match core.update_in(session, self.cred(), update.clone(), deadline).await {
+                Ok(_) => break,
+                // The leader gave up waiting for another client's claim to end.
+                Err(ClientError::Fs(FsError::TooManyInFlight)) => {}
+                Err(error) if error.fs().is_some() => return Ok(None),
+                Err(error) => return Err(error),
+            }
+        }
+        claim.grant(session.clone(), self.inode());
+        Ok(Some(claim))
+    }
+
+    /// Why the file, as it is now, cannot take the unpublished writes.
+    async fn obstacle_in_cluster(&self, state: &mut FileState) -> Result<Option<&'static str>, ClientError> {
+        Ok(if self.conflicts(state).await? {
+            Some("another client has changed the file during an outage")
+        } else if !state.is_published() && self.core().is_sealed(self.inode()).await? {
+            Some("the file's bucket keeps versions by now, so only S3 may change it")
+        } else {
+            None
+        })
     }
 
     /// Validates the writes of a publish whose task has ended without an answer, while its session lives on.
@@ -122,7 +166,7 @@ impl File {
         if !is_undecided() {
             return Ok(());
         }
-        // The writes have no claim any more, so those that are kept must not wait.
+        // Other clients have not seen the writes so far, so those that are kept must not wait.
         let flushed = Box::pin(LockSet::default().over(Self(self.0.clone(), None, None).flush())).await;
         // The next sync reports a loss, or a failure to store.
         if is_undecided() { flushed } else { Ok(()) }
@@ -147,9 +191,18 @@ impl File {
             Err(error) if error.fs() == Some(FsError::Stale) => return Ok(false),
             other => other?,
         };
-        let is_as_before = state.version == Some(attr.version)
-            || state.seen.is_some_and(|seen| (seen.size, seen.mtime) == (attr.size, attr.mtime))
-            || self.are_ranges_untouched(state).await?;
+        let history = if state.version == Some(attr.version) {
+            RangeHistory::Untouched
+        } else {
+            self.range_history(state).await?
+        };
+        let is_as_before = match history {
+            RangeHistory::Untouched => true,
+            RangeHistory::Changed => false,
+            RangeHistory::Unknown => {
+                state.seen.is_some_and(|seen| (seen.size, seen.mtime) == (attr.size, attr.mtime))
+            }
+        };
         if !is_as_before && state.in_doubt > 0 {
             // The publish may have happened, and repeating it could undo what others have written since.
             if self.has_bytes_of(state, 0..state.in_doubt).await? {
@@ -157,14 +210,13 @@ impl File {
             } else if !self.is_one_publish_behind(state, &attr).await? {
                 return Ok(true);
             }
-        } else if !is_as_before
-            && let Some(seen) = state.seen
-            // Writes that have only been buffered in an open file count as if they were made now, unless a
-            // lock has given them an earlier place.
-            && (self.overlay().is_closed() || !state.locks.is_empty() || state.pending.iter().any(|pending| pending.copy.is_some()))
-            && (attr.size < seen.size || self.meets_data(state).await?)
-        {
-            return Ok(true);
+        } else if !is_as_before {
+            let old_size = state.seen.map_or(0, |seen| seen.size);
+            // Within the old size, even a hole may be the other client's work.
+            let is_overwrite = state.written_ranges().iter().any(|own| own.start < old_size);
+            if attr.size < old_size || is_overwrite || self.meets_data(state).await? {
+                return Ok(true);
+            }
         }
         state.builds_on(&attr);
         Ok(false)
@@ -240,7 +292,7 @@ mod tests {
 
     use super::*;
     use crate::testing::{Fake, Fault};
-    use crate::types::{InodeId, Name, ROOT_INODE, RenameMode};
+    use crate::types::{InodeId, Name, ROOT_INODE, RenameMode, SetAttr, SetTime};
     use crate::{Client, ClientOptions, Kernel, OpenOptions};
 
     const LEN: usize = 200_000;
@@ -398,6 +450,51 @@ mod tests {
             let expected = if offset == LEN { (7, 8, 0) } else { (1, 8, 1) };
             assert_eq!((found[LEN - 2], found[offset], client.lost_count()), expected);
         }
+    }
+
+    /// A few bytes in a file that stays open were stored over whatever had come later.
+    #[tokio::test]
+    async fn a_buffered_write_undoes_no_later_change() {
+        for change in ["write", "write with the old time", "hole"] {
+            let fake = Fake::start(1, 3).await;
+            let client = fake.client().await;
+            let before = client.put(&[1; 9_000][..], "/f", crate::PutOptions::default()).await.unwrap();
+            let file = client.share(before.inode).await.unwrap();
+            file.write_coherently(client.cred(), 0, "older".into()).await.unwrap();
+            end_sessions(&fake);
+            let other = fake.client().await;
+            let theirs = other.open("/f", OpenOptions::writing()).await.unwrap();
+            if change == "hole" {
+                theirs.truncate(0).await.unwrap();
+                theirs.truncate(before.size).await.unwrap();
+            } else {
+                theirs.write_at(0, "newer".into()).await.unwrap();
+            }
+            theirs.close().await.unwrap();
+            if change == "write with the old time" {
+                let set = SetAttr { mtime: Some(SetTime::At(before.mtime)), ..SetAttr::default() };
+                other.setattr("/f", set, true).await.unwrap();
+            }
+            let expected = other.read("/f").await.unwrap();
+            file.flush_and_report(&file.told()).await.unwrap_err();
+            assert!(other.read("/f").await.unwrap() == expected, "{change}");
+        }
+    }
+
+    /// The later write comes after the validation, and before the publish.
+    #[tokio::test]
+    async fn a_validated_write_undoes_no_later_change() {
+        let fake = Fake::start(1, 3).await;
+        let (client, file) = written(&fake).await;
+        end_sessions(&fake);
+        client.create_at(ROOT_INODE, Name::new("g").unwrap(), 0o644, false).await.unwrap();
+        file.renew().await;
+        let other = fake.client().await;
+        let theirs = other.open("/f", OpenOptions::writing()).await.unwrap();
+        theirs.write_at(0, "newer".into()).await.unwrap();
+        theirs.close().await.unwrap();
+        file.flush_and_report(&file.told()).await.unwrap();
+        assert_eq!(other.read("/f").await.unwrap()[..6], *b"newer\x07");
     }
 
     #[tokio::test]

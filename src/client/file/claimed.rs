@@ -187,6 +187,9 @@ impl File {
             // After an outage, the old claim shows whether the earlier writes are in conflict.
             state.claim.take_if(|claim| claim.live_session().is_some());
             self.writable(state).await?;
+            if state.has_live_claim() {
+                continue;
+            }
             state.claim = None;
             let claim = self.core().claims.begin();
             let may_claim_range = !takes_turns && !range.is_empty() && state.is_published();

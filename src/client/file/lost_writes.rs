@@ -240,11 +240,6 @@ impl File {
         self.core().losses.read().check(self.inode(), told.mark.number().max(told.before))
     }
 
-    /// Notes that the last opener has closed the file before all writes were published.
-    pub fn note_closed(&self) {
-        self.0.overlay.lock().close();
-    }
-
     /// Tries once to store the writes of a closed file. False if an outage is in the way: the writes are then
     /// kept, and the caller must try again. Writes that the cluster refuses are given up, unless `is_closed`
     /// returns false, which means that the file was opened again.

@@ -26,8 +26,6 @@ pub struct Overlay {
     unprivileged: bool,
     /// True if a sync of the file has returned an error for these bytes.
     told: bool,
-    /// True if the last opener has closed the file since the last write.
-    is_closed: bool,
     pub(super) obstacle: Option<Obstacle>,
 }
 
@@ -50,7 +48,6 @@ impl Overlay {
         self.since.get_or_insert_with(runtime::now);
         self.unprivileged |= unprivileged;
         self.told = false;
-        self.is_closed = false;
     }
 
     /// The writes, as another client is told of them.
@@ -87,16 +84,6 @@ impl Overlay {
             self.obstacle,
             Some(Obstacle::Failure { refusal: Some(FsError::NoSpace | FsError::Quota), .. })
         )
-    }
-
-    /// Records that the last opener has closed the file.
-    pub(super) const fn close(&mut self) {
-        self.is_closed = !self.is_empty();
-    }
-
-    /// True if the writer has closed the file, and left these writes behind.
-    pub(super) const fn is_closed(&self) -> bool {
-        self.is_closed
     }
 
     /// True if there are unpublished writes and no sync has returned an error for them.

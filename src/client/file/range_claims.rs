@@ -25,6 +25,15 @@ use crate::types::{FsError, RangeClaim, Update, UpdateReply};
 /// had its turn.
 const LOOK_PERIOD: Duration = Duration::from_millis(10);
 
+/// What the cluster knows of some bytes of a claim that has lapsed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RangeHistory {
+    Untouched,
+    Changed,
+    /// There was no claim, or the cluster has forgotten it.
+    Unknown,
+}
+
 impl File {
     /// True if other clients may have had unpublished writes beside the latest claim of this file.
     #[must_use]
@@ -110,23 +119,22 @@ impl File {
         self.core().update_in(&self.session(), self.cred(), update, self.core().deadline()).await
     }
 
-    /// True if an ended session had claimed the bytes of all unpublished writes, and nobody has changed these
-    /// bytes since.
-    pub(super) async fn are_ranges_untouched(&self, state: &FileState) -> Result<bool, ClientError> {
+    /// What has happened to the bytes of the unpublished writes since the session of their claim has ended.
+    pub(super) async fn range_history(&self, state: &FileState) -> Result<RangeHistory, ClientError> {
         let Some((session, number)) =
             state.claim.as_ref().and_then(|claim| Some((claim.session_id()?, claim.number)))
         else {
-            return Ok(false);
+            return Ok(RangeHistory::Unknown);
         };
         for some in state.written_ranges().chunks(RangeClaim::CHECKED_MAX) {
             let check = RangeClaim::CheckRanges { session, number, ranges: some.to_vec() };
             match self.core().update(self.cred(), Update::ClaimRanges(self.inode(), check)).await {
                 Ok(_) => {}
-                // The bytes have changed, or the cluster cannot tell.
-                Err(error) if error.fs().is_some() => return Ok(false),
+                Err(error) if error.fs() == Some(FsError::Exists) => return Ok(RangeHistory::Changed),
+                Err(error) if error.fs().is_some() => return Ok(RangeHistory::Unknown),
                 Err(error) => return Err(error),
             }
         }
-        Ok(true)
+        Ok(RangeHistory::Untouched)
     }
 }

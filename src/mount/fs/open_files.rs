@@ -255,7 +255,6 @@ impl OpenInodes {
         }
         if !slot.file.overlay().is_empty() {
             slot.releases += 1;
-            slot.file.note_closed();
             return Some(slot.file.clone());
         }
         // If a flush after a close is still running, `forget_if_closed` removes the slot later.
