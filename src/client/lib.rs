@@ -512,10 +512,12 @@ impl Client {
         Ok(reply)
     }
 
-    /// Ends the session and closes all clones of this client. Bytes that were written to open files but not
-    /// flushed are lost.
+    /// Waits for the flushes of dropped files, ends the session, and closes all clones of this client. A file
+    /// that is still open can flush nothing afterwards, and reports that.
     #[macros::boxed]
     pub async fn close(self) {
+        // Each flush has its own deadlines.
+        self.core.dropped_files.stop_within(Duration::MAX).await;
         self.core.delegations.end_write_back(self.core.deadline()).await;
         self.core.connection.resume_before_close(CLOSE_TIMEOUT).await;
         self.core.connection.set_closed();

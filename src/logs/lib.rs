@@ -42,6 +42,12 @@ impl<const N: usize> Target<N> {
     }
 }
 
+/// False if the program has no log, or one that drops the library's errors.
+#[must_use]
+pub fn are_errors_read() -> bool {
+    tracing::event_enabled!(target: "pohmelfs::client", tracing::Level::ERROR)
+}
+
 /// `str::strip_prefix` is not `const`.
 const fn strip_prefix<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
     match text.split_at_checked(prefix.len()) {

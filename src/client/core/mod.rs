@@ -35,7 +35,7 @@ use super::error::ClientError;
 use super::losses::LossRecord;
 use super::options::ClientOptions;
 use super::reservations::Reservations;
-use crate::runtime::{Handle, Instant};
+use crate::runtime::{Handle, Instant, Tasks};
 use crate::types::sessions::SessionKind;
 use crate::types::{InodeId, StoragePolicy};
 
@@ -53,6 +53,8 @@ pub(super) struct Core {
     pub(super) transfers: Arc<Transfers>,
     pub(super) connection: Arc<Connection>,
     pub(super) losses: Arc<RwLock<LossRecord>>,
+    /// The flushes of files that were dropped with unflushed writes.
+    pub(super) dropped_files: Tasks,
 }
 
 impl Core {
@@ -80,6 +82,7 @@ impl Core {
             inline_writes: inline_writes::InlineWrites::default(),
             reservations: Reservations::default(),
             seals,
+            dropped_files: Tasks::new(),
             losses: delegations.losses.clone(),
             delegations,
             claims: Arc::default(),

@@ -69,6 +69,7 @@ impl File {
                 .tmpfile_open_at(dir, OpenOptions { mode: 0o600, ..OpenOptions::writing() })
                 .await?
                 .file;
+            copy.mark_as_scratch();
             for piece in pieces {
                 let PieceSource::Here(bytes) = piece.source else {
                     unreachable!("a shared file keeps its bytes")

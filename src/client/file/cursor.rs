@@ -31,10 +31,12 @@ const PART_MAX: usize = 1 << 20;
 
 /// An open file with a position: `AsyncRead`, `AsyncBufRead`, `AsyncWrite` and `AsyncSeek` of tokio.
 ///
-/// **Flush or close it after writing.** Only then are the bytes durable and visible to other clients. As with
-/// tokio's `BufWriter`, a drop loses what was not flushed. After an error, a flush may be repeated. But if
-/// bytes of the file were lost with a session, every flush fails. If a lock on the file was lost, every write
-/// fails. In both cases, make a new cursor and write again.
+/// Written bytes are durable and visible to other clients after a flush or a close. A drop flushes in the
+/// background, and [`Client::close`](crate::Client::close) waits for that. If that flush fails, or the
+/// program ends first, the loss is reported in the log, or else on standard error.
+///
+/// After an error, a flush may be repeated. But if bytes of the file were lost with a session, every flush
+/// fails. If a lock on the file was lost, every write fails. In both cases, write with a new cursor.
 ///
 /// Reads are buffered, by up to 1 MiB. A seek empties the buffer, so the next read sees everything that other
 /// clients have published.
@@ -53,6 +55,8 @@ pub struct FileCursor {
     reading: Call<Vec<Bytes>>,
     /// The offset and bytes of a write that the cursor has accepted but the file has not taken yet.
     accepted: Option<(u64, Bytes)>,
+    /// True if a call has returned the error of that write.
+    is_refusal_told: bool,
     writing: Call<()>,
     flushing: Call<()>,
     /// A seek that was started and is not complete.
@@ -107,6 +111,7 @@ impl File {
             read_len: READ_MIN,
             reading: Call(None),
             accepted: None,
+            is_refusal_told: false,
             writing: Call(None),
             flushing: Call(None),
             seek: None,
@@ -167,11 +172,8 @@ impl FileCursor {
     /// Hands the accepted write to the file. After an error the bytes stay, and the next call tries again.
     fn poll_accepted(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some((offset, data)) = self.accepted.clone() {
-            ready!(self.writing.poll(
-                cx,
-                &self.file,
-                |file| async move { file.write_at(offset, data).await }
-            ))?;
+            let write = |file: File| async move { file.write_at(offset, data).await };
+            ready!(self.writing.poll(cx, &self.file, write)).inspect_err(|_| self.is_refusal_told = true)?;
             self.accepted = None;
         }
         Poll::Ready(Ok(()))
@@ -206,6 +208,16 @@ impl FileCursor {
         self.buffered.clear();
         self.reading = Call(None);
         self.read_len = READ_MIN;
+    }
+}
+
+impl Drop for FileCursor {
+    fn drop(&mut self) {
+        // The file's own drop takes care of the bytes that it has.
+        if self.accepted.is_some() && !self.is_refusal_told {
+            self.writing = Call(None);
+            self.file.clone().flush_dropped(self.accepted.take());
+        }
     }
 }
 
@@ -271,6 +283,7 @@ impl AsyncWrite for FileCursor {
         // bytes and then fail. So ignore the error here. The bytes stay in `accepted`; the next call tries
         // the write again, and returns the error if that fails too.
         drop(self.poll_accepted(cx));
+        self.is_refusal_told = false;
         self.move_to(end);
         Poll::Ready(Ok(len))
     }

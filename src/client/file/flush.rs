@@ -131,7 +131,12 @@ impl File {
             state.appends.note_sync();
             flush.streak = (!state.is_published()).then(|| self.core().inline_writes.note_sync(self.inode()));
         }
-        self.complete(state, flush).await
+        let flushed = self.complete(state, flush).await;
+        // Only a mount flushes files in the background. Any other caller now knows of the failure.
+        if flushed.is_err() && !self.0.shared {
+            self.0.overlay.lock().was_told();
+        }
+        flushed
     }
 
     /// Takes the steps of a flush, and lets writes in while it waits.

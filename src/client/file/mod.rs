@@ -31,6 +31,7 @@ pub(super) mod contents;
 pub(super) mod cursor;
 mod dirty_run;
 mod discard_blocks;
+mod dropped;
 pub(super) mod extents;
 mod flush;
 mod get;
@@ -139,18 +140,8 @@ struct Inner {
     is_scratch: Lock<bool>,
 }
 
-impl Drop for Inner {
-    fn drop(&mut self) {
-        let state = self.state.get_mut();
-        self.client.core.transfers.count_dirty(state.counted, 0);
-        if (state.dirty.len() > 0 || !state.pending.is_empty()) && !*self.is_scratch.get_mut() {
-            logs::warn!(inode = self.inode.0, "file dropped without flush: what was not flushed is lost");
-        }
-    }
-}
-
-/// An open file. Clones share it. Close it with [`File::close`]: dropping the last clone loses what was not
-/// flushed.
+/// An open file. Clones share it. Close it with [`File::close`], which tells whether the writes are stored.
+/// Dropping the last clone flushes in the background, as for a [`FileCursor`](crate::FileCursor).
 #[derive(Clone)]
 pub struct File(
     Arc<Inner>,
@@ -248,7 +239,7 @@ impl Client {
 }
 
 impl File {
-    /// Says that nobody needs the bytes, so that dropping the file without a flush logs no warning.
+    /// Says that nobody needs the bytes, so that dropping the file does not flush them.
     #[macros::internal]
     pub fn mark_as_scratch(&self) {
         *self.0.is_scratch.lock() = true;
