@@ -158,7 +158,7 @@ impl MountFs {
             reader,
             cred,
             opener: opener.unwrap_or_default(),
-            is_with_opener: false.into(),
+            was_closed: true.into(),
             has_written: writable.into(),
             readable,
             writable,

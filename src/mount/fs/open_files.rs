@@ -119,8 +119,9 @@ pub(super) struct OpenFile {
     pub(super) cred: Cred,
     /// The thread that opened the file; 0 if the mount cannot see it.
     pub(super) opener: u32,
-    /// False once the process of that thread may have closed a descriptor of it.
-    pub(super) is_with_opener: std::sync::atomic::AtomicBool,
+    /// True once any process has closed a descriptor of it. Processes can share their table of descriptors,
+    /// so from then on the opener and the lockers may lack the file too.
+    pub(super) was_closed: std::sync::atomic::AtomicBool,
     /// A write was made through this opener.
     pub(super) has_written: std::sync::atomic::AtomicBool,
     /// Opened for reading.

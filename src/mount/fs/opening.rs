@@ -78,7 +78,7 @@ impl Opening<'_> {
             file,
             cred,
             opener,
-            is_with_opener: true.into(),
+            was_closed: false.into(),
             has_written: false.into(),
             readable: is_readable(flags),
             writable: is_writable(flags),

@@ -307,6 +307,24 @@ async fn a_late_release_keeps_the_locks_of_the_next_open_file() {
     other.lock(Lock { wait: true, ..theirs(inode, 50, 59) }).await.unwrap();
 }
 
+/// Processes can share their descriptors, so the close of any process may be the last one.
+#[tokio::test]
+async fn a_refused_lock_waits_for_the_release_after_the_close_of_any_process() {
+    let fake = Fake::start(1, 0).await;
+    let fs = mounted(&fake).await;
+    let (inode, first) = create(&fs, "a").await;
+    let next = open(&fs, inode, READ_WRITE).await;
+    setlk(&fs, record(first, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
+    fs.shared.closer.flush(first, 99).await.unwrap();
+    let release = async {
+        runtime::sleep(Duration::from_millis(50)).await;
+        fs.shared.closer.release(first, None).await
+    };
+    let (released, locked) =
+        tokio::join!(biased; release, setlk(&fs, record(next, 8, KernelLockKind::Exclusive, (0, 9))));
+    assert_eq!((released, locked), (Ok(Answer::Done), Ok(Answer::Done)));
+}
+
 /// The mount remembers the owner of an open file, even after a large listing has overwritten all slots of
 /// `known`. The mount needs this owner when the root user of a user namespace gives the file to another user.
 #[tokio::test]

@@ -283,16 +283,11 @@ impl Evidence {
         }
     }
 
-    /// Notes that a thread closes a descriptor of an open file. Returns its process, if the file is locked.
-    pub(in crate::fs) fn note_close(
-        &mut self,
-        inode: InodeId,
-        handle: u64,
-        thread: u32,
-    ) -> Option<ProcessId> {
+    /// Notes that a thread closes a descriptor of an open file.
+    pub(in crate::fs) fn note_close(&mut self, inode: InodeId, handle: u64, thread: u32) {
         self.tie_changes(inode);
-        let file = self.files.get_mut(&inode)?;
-        let closer = self.family.identify(thread)?;
+        let Some(file) = self.files.get_mut(&inode) else { return };
+        let Some(closer) = self.family.identify(thread) else { return };
         let trace = file.traces.entry(handle).or_default();
         trace.insert(closer);
         let ends_now = |lock: &Holders| lock.handle.is_none() && lock.lockers.contains(&closer);
@@ -306,7 +301,6 @@ impl Evidence {
             lock.had.insert(closer, Some(Moment::now()));
             lock.give(|_, (id, _), _| (id == closer).then_some(true));
         }
-        Some(closer)
     }
 
     /// Notes that a thread of the user `uid` has opened a file for reading and writing, not before `since`.

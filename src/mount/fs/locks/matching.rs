@@ -19,7 +19,7 @@ pub(super) struct Group {
 #[derive(Debug)]
 pub(super) struct KnownOpen {
     pub(super) access: (bool, bool),
-    /// The processes that have it for sure: they have used it, and not closed it since.
+    /// The processes that have it for sure: they have used it, and nobody has closed it.
     pub(super) sure: Processes,
     /// Unless it was passed over a socket, one of these processes has it.
     pub(super) traced: Processes,

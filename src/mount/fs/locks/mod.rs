@@ -24,7 +24,6 @@ mod reporting;
 mod tracer;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub(super) use self::fenced_calls::FencedCalls;
@@ -634,7 +633,6 @@ impl Locks {
     /// these locks wait for the kernel's report of that.
     pub(super) fn close_answered(&self, handle: u64) {
         if let Some(open) = self.files.get(handle)
-            && !open.is_with_opener.load(Ordering::SeqCst)
             && !self.is_unlocked(&open, handle)
         {
             open.closes.expect_release(handle);

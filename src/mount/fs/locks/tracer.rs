@@ -102,14 +102,11 @@ impl Tracer {
     pub(in crate::fs) fn note_close(&self, handle: u64, thread: u32) -> bool {
         let Some(open) = self.files.get(handle) else { return false };
         let mut evidence = self.evidence.lock();
-        let closer = evidence.note_close(open.file.inode(), handle, thread);
+        evidence.note_close(open.file.inode(), handle, thread);
         if open.allows_stores() {
             evidence.note_possible_mapper(open.file.inode(), thread);
         }
-        // The thread that has opened the file may have ended.
-        if closer.is_none() || evidence.family.identify(open.opener).is_none_or(|id| Some(id) == closer) {
-            open.is_with_opener.store(false, SeqCst);
-        }
+        open.was_closed.store(true, SeqCst);
         !evidence.is_empty()
     }
 
@@ -347,14 +344,10 @@ impl Tracer {
         for (handle, open) in handles {
             let Some(file) = files.get(&open.file.inode()) else { break };
             let opener = family.identify(open.opener);
-            let mut sure = Processes::default();
-            if open.is_with_opener.load(SeqCst) {
-                sure.extend(opener);
-            }
             let locks = file.locks.iter().filter(|lock| lock.handle == Some(handle));
-            sure.extend(locks.flat_map(|lock| &lock.lockers));
-            let mut traced = file.traces.get(&handle).cloned().unwrap_or_default();
-            traced.extend(sure.iter().copied().chain(opener));
+            let users = Processes::from_iter(locks.flat_map(|lock| &lock.lockers).copied().chain(opener));
+            let traced = file.traces.get(&handle).map_or_else(|| users.clone(), |trace| trace | &users);
+            let sure = if open.was_closed.load(SeqCst) { Processes::new() } else { users };
             all.insert(handle, KnownOpen { access: (open.readable, open.writable), sure, traced });
         }
         all
