@@ -18,6 +18,7 @@ pub mod fs;
 pub mod fuse;
 pub mod ipc;
 mod options;
+pub mod overlap;
 mod reachability;
 pub mod service;
 mod shared_superblock;

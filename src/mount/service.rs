@@ -210,12 +210,11 @@ impl Service {
         let may_share = !options.separate && rustix::process::geteuid().is_root();
         // Keep other mounts from starting until they can find this one.
         let _turn = if may_share { StartTurn::wait().await } else { None };
-        let others = Others::find(client, notify).await;
+        let others = Others::find(client, dir, options, notify).await;
         if is_dead {
-            // As late as possible, because programs could write into the bare directory.
-            crash_recovery::detach(dir).await?;
+            crash_recovery::require_dead(dir).await?;
         }
-        let (joined, mut warnings) = others.join(dir, options).await;
+        let (joined, mut warnings) = others.join(options, is_dead).await?;
         warnings.extend(unreached.into_iter().chain(unpinned));
         if write_back && !options.fuse.read_only {
             warnings.extend(unmount::missing_helper());
@@ -263,7 +262,7 @@ impl Service {
             return Err(StartError::NotDirectory(options.subdir));
         }
         if is_dead {
-            crash_recovery::detach(dir).await?;
+            crash_recovery::require_dead(dir).await?;
         }
         options.fuse.read_only = true;
         options.write_back = Some(false);
@@ -559,7 +558,7 @@ impl Server {
             self.fs
                 .snapshots()
                 .shown_snapshot()
-                .map(|n| (shared_superblock::SNAPSHOT.to_owned(), n.to_string())),
+                .map(|n| (super::overlap::SNAPSHOT.to_owned(), n.to_string())),
         );
         let status = Status {
             stats: mount.stats(),

@@ -8,7 +8,7 @@
 //!
 //! Holds: only root receives the descriptor, because it gives access to everything that is written to the
 //! filesystem; mounts on one machine start one after the other, so two that start at the same time find each
-//! other.
+//! other; a mount that clashes with a filesystem (`overlap`) joins it, or is refused.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -19,7 +19,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use parking_lot::Mutex;
 use rustix::mount::{UnmountFlags, unmount};
 
@@ -28,12 +27,12 @@ use super::fuse::mountinfo::{Changes, MountEntry, mounts};
 use super::fuse::{self, Errno, MountError};
 use super::ipc::send_descriptor;
 use super::options::MountOptions;
-use super::status::{self, MountStatus};
+use super::overlap::{MountView, MountedFs, SEPARATE};
+use super::status;
 use super::unmount::{self, Program};
 use crate::client::Client;
 use crate::net::{ROOT_SOCKETS, UnixSocket, make_own};
 use crate::runtime::{self, StopSignal};
-use crate::types::ClusterId;
 
 /// How long the program of another mount may take to send its descriptor.
 const DEVICE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -116,10 +115,16 @@ impl DeviceSocket {
     }
 }
 
+/// The entry in the `settings` that says whether the filesystem writes back now.
+pub(super) const WRITE_BACK: &str = "writeback";
+
+pub(super) fn yes(is_on: bool) -> String {
+    if is_on { "yes" } else { "no" }.to_owned()
+}
+
 /// The options that all mounts of one filesystem share, by name.
 pub(super) fn settings(options: &MountOptions) -> BTreeMap<String, String> {
     let seconds = |time: Duration| time.as_secs().to_string();
-    let yes = |is_on: bool| if is_on { "yes" } else { "no" }.to_owned();
     let all = [
         ("timeout", seconds(options.timeout)),
         ("memory", options.memory_max.to_string()),
@@ -129,7 +134,8 @@ pub(super) fn settings(options: &MountOptions) -> BTreeMap<String, String> {
         ("direct_io", options.fuse.direct_io.map_or_else(|| "auto".to_owned(), yes)),
         ("fence", options.fence().name().to_owned()),
         ("atime", options.atime.name().to_owned()),
-        ("writeback", yes(options.write_back == Some(true))),
+        (WRITE_BACK, yes(options.write_back == Some(true))),
+        (SEPARATE, yes(options.separate)),
     ];
     all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
@@ -163,9 +169,7 @@ const STALE_PAGES: &str = "pagecache";
 
 /// A filesystem on this machine that shows the same cluster.
 struct Other {
-    /// Its mounts, the oldest first; never empty.
-    entries: Vec<MountEntry>,
-    status: MountStatus,
+    mounted: MountedFs,
     has_same_key: bool,
     /// The [`ttl_setting`] of the mount that wants to join.
     own_ttl: Option<(String, String)>,
@@ -173,100 +177,105 @@ struct Other {
     notifies: bool,
 }
 
-/// All filesystems of the same cluster that this process can see.
-pub(super) struct Others(Vec<Other>);
-
-/// The setting that only a mount of a snapshot has. Such a mount shows none of the live files.
-pub(super) const SNAPSHOT: &str = "snapshot";
+/// A new mount, and all filesystems of the same cluster that this process can see.
+pub(super) struct Others {
+    new: MountView,
+    all: Vec<Other>,
+}
 
 impl Others {
-    /// Asks all mounts for their cluster. A mount whose program has ended is ignored, because it shows no
-    /// files.
-    pub(super) async fn find(client: &Client, notify: &[PathBuf]) -> Self {
-        let cluster = client.map().cluster;
+    pub(super) async fn find(
+        client: &Client,
+        dir: &Path,
+        options: &MountOptions,
+        notify: &[PathBuf],
+    ) -> Self {
+        let cluster = client.map().cluster.to_string();
         let key = key_serial(client);
-        let mut filesystems: BTreeMap<String, Vec<MountEntry>> = BTreeMap::new();
-        for entry in super::table::all() {
-            filesystems.entry(entry.device.clone()).or_default().push(entry);
-        }
-        let asked = filesystems.into_values().map(|entries| async {
-            let status = status::ask(entries.first()?).await;
-            let status =
-                status.inspect_err(|reason| logs::info!(%reason, "cannot get the status of another mount: that mount is ignored")).ok()?;
-            let theirs = status.settings.get(NOTIFY).map_or("", String::as_str);
+        let mut all = Vec::new();
+        for mut mounted in MountedFs::all().await.into_iter().filter(|one| one.status.cluster_id == cluster) {
+            let settings = &mounted.status.settings;
+            let theirs = settings.get(NOTIFY).map_or("", String::as_str);
             let notifies = notify.iter().all(|dir| theirs.lines().any(|top| dir.starts_with(top)));
-            let has_same_key = status.settings.get(KEY) == key.as_ref();
-            Some(Other { has_same_key, own_ttl: ttl_setting(client), notifies, entries, status })
-        });
-        let found = join_all(asked).await.into_iter().flatten();
-        Self(found.filter(|other| other.is_of(cluster)).collect())
+            let has_same_key = settings.get(KEY) == key.as_ref();
+            // The kernel knows the true path below the root of a filesystem.
+            if mounted.status.root != "/" {
+                for view in &mut mounted.views {
+                    view.resolve(client).await;
+                }
+            }
+            all.push(Other { mounted, has_same_key, own_ttl: ttl_setting(client), notifies });
+        }
+        let mut new = MountView::of_new(dir, options);
+        if !all.is_empty() {
+            new.resolve(client).await;
+        }
+        Self { new, all }
     }
 
-    /// Mounts one of these filesystems on `dir`, if possible. Also returns a warning for each filesystem that
-    /// was not joined and shows the same files.
-    pub(super) async fn join(&self, dir: &Path, options: &MountOptions) -> (Option<Joined>, Vec<String>) {
+    /// Mounts one of these filesystems, if possible. Also returns a warning for each filesystem that was not
+    /// joined and shows the same files. A mount that `returns` after a crash is never refused.
+    pub(super) async fn join(
+        &self,
+        options: &MountOptions,
+        returns: bool,
+    ) -> Result<(Option<Joined>, Vec<String>), MountError> {
+        let new = &self.new;
+        let clashes =
+            self.all.iter().map(|other| (if returns { None } else { other.mounted.clash(new) }, other));
+        let mut all = Vec::from_iter(clashes);
+        // Only one filesystem can be joined, so one that must be joined comes first.
+        all.sort_by_key(|(clash, _)| clash.is_none());
+        if let Some((Some(same), other)) = all.get(1) {
+            return Err(new.refusal(same, &other.why_apart(options)));
+        }
         let mut joined = None;
         let mut warnings = Vec::new();
-        for other in &self.0 {
-            let reason = if joined.is_some() {
-                other.obstacle(options).unwrap_or_else(|| "they are separate filesystems already".to_owned())
+        for (clash, other) in all {
+            let attempt = if joined.is_some() {
+                Err(other.why_apart(options))
             } else {
-                match other.join(dir, options).await {
-                    Ok(done) => {
-                        joined = Some(done);
-                        warnings.extend(other.ignored_atime(options));
-                        continue;
-                    }
-                    Err(reason) => reason,
-                }
+                other.join(&new.dir, options).await
             };
-            if let Some(same) = other.overlaps(&options.subdir) {
-                warnings.push(format!(
-                    "{} and {} show the same files as two devices, because {reason}: `cp` and `mv` of a \
-                     file onto itself through both mounts destroy the file",
-                    dir.display(),
-                    same.dir.display()
-                ));
+            match (attempt, clash) {
+                (Ok(done), _) => {
+                    joined = Some(done);
+                    warnings.extend(other.ignored_atime(options));
+                }
+                (Err(reason), Some(same)) => return Err(new.refusal(same, &reason)),
+                (Err(reason), None) => {
+                    warnings.extend(other.mounted.overlap(new).map(|same| new.warning(same, &reason)));
+                }
             }
         }
-        (joined, warnings)
+        Ok((joined, warnings))
     }
 }
 
 impl Other {
-    /// True if this filesystem shows `cluster`.
-    fn is_of(&self, cluster: ClusterId) -> bool {
-        !self.status.settings.contains_key(SNAPSHOT) && self.status.cluster_id == cluster.to_string()
-    }
-
-    /// Finds a mount of this filesystem that shows some or all of the files below `subdir`, a directory of
-    /// the cluster.
-    fn overlaps(&self, subdir: &Path) -> Option<&MountEntry> {
-        let wanted = Path::new("/").join(subdir);
-        self.entries.iter().find(|entry| {
-            let below = entry.root.strip_prefix("/").unwrap_or(&entry.root);
-            let shown = Path::new("/").join(&self.status.root).join(below);
-            shown.starts_with(&wanted) || wanted.starts_with(&shown)
-        })
-    }
-
     /// A mount that joins this filesystem gets the filesystem's `atime` setting. Returns a warning if the
     /// mount asked for a different setting in order to update access times less often.
     fn ignored_atime(&self, options: &MountOptions) -> Option<String> {
         let ours = options.atime.name();
-        let theirs = self.status.settings.get("atime")?;
+        let theirs = self.mounted.status.settings.get("atime")?;
         let is_asked = options.atime != Atime::All && !options.fuse.read_only;
         (is_asked && theirs != ours).then(|| {
             format!(
                 "-o {ours} has no effect: this mount shares its filesystem with {}, which has {theirs}",
-                self.status.dir
+                self.mounted.status.dir
             )
         })
     }
 
+    /// Why a mount that joins another filesystem is no part of this one.
+    fn why_apart(&self, options: &MountOptions) -> String {
+        self.obstacle(options).unwrap_or_else(|| "they are separate filesystems already".to_owned())
+    }
+
     /// Why a mount with these options cannot join this filesystem.
     fn obstacle(&self, options: &MountOptions) -> Option<String> {
-        let (other, owner) = self.entries.first().map(|entry| (entry.dir.display(), entry.owner))?;
+        let other = self.mounted.first.dir.display();
+        let owner = self.mounted.first.owner;
         if options.separate {
             return Some("the option separate was given".to_owned());
         }
@@ -279,12 +288,12 @@ impl Other {
         if !self.has_same_key {
             return Some("they were not mounted with the same key".to_owned());
         }
-        if !self.status.shares {
+        if !self.mounted.status.shares {
             return Some(format!(
                 "the program of {other} serves that directory alone (it was mounted with the option separate, or by an older version)"
             ));
         }
-        if self.status.settings.get(STALE_PAGES).is_some_and(|value| value == "yes") {
+        if self.mounted.status.settings.get(STALE_PAGES).is_some_and(|value| value == "yes") {
             return Some(format!(
                 "{other} runs an older version with -o pagecache, whose reads may be stale"
             ));
@@ -295,15 +304,15 @@ impl Other {
         let mut ours = settings(options);
         ours.extend(self.own_ttl.clone());
         // Another fence than the usual one is never inherited.
-        let fence = self.status.settings.contains_key("fence").then_some(&"fence");
+        let fence = self.mounted.status.settings.contains_key("fence").then_some(&"fence");
         let differs = options
             .asked
             .iter()
             .chain(fence)
-            .find(|name| ours.get(**name) != self.status.settings.get(**name));
+            .find(|name| ours.get(**name) != self.mounted.status.settings.get(**name));
         differs.map(|name| {
             let value = |of: &BTreeMap<String, String>| of.get(*name).cloned().unwrap_or_default();
-            format!("{other} has {name}={}, not {}", value(&self.status.settings), value(&ours))
+            format!("{other} has {name}={}, not {}", value(&self.mounted.status.settings), value(&ours))
         })
     }
 
@@ -311,10 +320,8 @@ impl Other {
         if let Some(obstacle) = self.obstacle(options) {
             return Err(obstacle);
         }
-        let Some(first) = self.entries.first() else {
-            return Err("the other mount was unmounted".to_owned());
-        };
-        let root = Path::new("/").join(&self.status.root);
+        let first = &self.mounted.first;
+        let root = Path::new("/").join(&self.mounted.status.root);
         let wanted = Path::new("/").join(&options.subdir);
         let Ok(below) = wanted.strip_prefix(&root) else {
             return Err(format!("{} shows only {} of the cluster", first.dir.display(), root.display()));
@@ -338,7 +345,7 @@ impl Other {
             }
             error => error.to_string(),
         })?;
-        Ok(Joined { entry, with: first.dir.clone(), pid: self.status.pid, program })
+        Ok(Joined { entry, with: first.dir.clone(), pid: self.mounted.status.pid, program })
     }
 }
 
@@ -415,6 +422,7 @@ impl Joined {
 /// Unmounts one directory of a filesystem that is also mounted elsewhere. Files that are open there stay
 /// open.
 pub(super) async fn let_go(dir: PathBuf) -> Result<(), MountError> {
+    let unmount = |dir: &Path, flags| unmount(dir, flags).and_then(|()| fuse::detach_uncovered(dir));
     let unmounted = runtime::blocking("unmount", move || match unmount(&dir, UnmountFlags::NOFOLLOW) {
         Err(Errno::BUSY) => {
             logs::warn!(

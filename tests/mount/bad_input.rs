@@ -64,11 +64,8 @@ async fn an_impossible_mount_is_refused_with_advice() {
     let not_ours = program().args(["stats", "/proc"]).output().unwrap();
     assert!(String::from_utf8_lossy(&not_ours.stderr).contains("not in a mount"));
 
-    // The program of the mount was killed, but the directory is still mounted.
+    // The next mount takes the place of this dead one.
     first.kill_program();
-    let stale = mount(&[here[0], here[1], here[2], here[3], dir_text]).await;
-    assert!(stale.code == Some(1) && stale.text.contains("umount -l"), "{}", stale.text);
-    first.kill();
 
     // Without `--foreground`, `pohmelfs mount` returns once the directory is mounted. `pohmelfs umount`
     // returns once the mount's background process has ended.

@@ -287,21 +287,43 @@ async fn a_line_of_fstab_can_be_mounted_twice() {
     }
 }
 
+/// A second mount with its own timeout once got only a warning, and `cp` then emptied a file.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_separate_filesystem_comes_with_a_warning() {
+async fn a_second_device_for_writable_files_must_be_asked_for() {
     if !possible() {
         return;
     }
     let cluster = Cluster::start(1, 0).await;
-    let [first, other] = ["first", "other"].map(|name| Place::new(&cluster, name));
-    mount(&cluster, &first, "").await;
-    fs::write(first.0.join("file"), "").unwrap();
-    for (options, reason) in [("separate", "separate"), ("timeout=7", "timeout=30"), ("sync", "sync=no")] {
-        let said = mount(&cluster, &other, options).await;
-        assert!(said.contains(reason) && said.contains(first.0.to_str().unwrap()), "{options}: {said}");
-        assert_ne!(other.id_of("file"), first.id_of("file"), "{options}");
-        pohmelfs(&["umount"], &other).await;
+    let client = cluster.client().await;
+    for dir in ["/a", "/b"] {
+        client.mkdir(dir, 0o755).await.unwrap();
     }
+    client.symlink("b/../a", "/link").await.unwrap();
+    client.close().await;
+    let [first, second, third] = ["first", "second", "third"].map(|name| Place::new(&cluster, name));
+    let refusal = async |place: &Place, options: &str| {
+        let mut command = command(&cluster, place, options);
+        let output = blocking(move || command.output().unwrap()).await;
+        assert!(!output.status.success() && text(&output).contains("-o separate"), "{options}: {output:?}");
+        text(&output)
+    };
+    mount(&cluster, &first, "subdir=/a").await;
+    for (options, reason) in [("timeout=7", "timeout=30"), ("ro,subdir=/link,sync", "sync=no")] {
+        assert!(refusal(&second, options).await.contains(reason) && !is_mounted(&second.0), "{options}");
+    }
+    let said = mount(&cluster, &second, "separate").await;
+    assert!(said.contains(first.0.to_str().unwrap()), "{said}");
+    assert_ne!(second.id_of("a"), first.id_of("."));
+    // One of the two has asked, whichever comes first.
+    mount(&cluster, &third, "subdir=/b,timeout=7").await;
+    pohmelfs(&["umount"], &second).await;
+    // The root could join only one of these two filesystems.
+    refusal(&second, "").await;
+
+    // Read-only mounts destroy nothing, while they stay so.
+    pohmelfs(&["mount", "--cluster", "unused:1", "-o", "remount,ro"], &first).await;
+    assert_eq!(mount(&cluster, &second, "ro,subdir=/a,timeout=9").await, "");
+    refusal(&first, "remount").await;
 }
 
 /// `mount --foreground` runs for as long as its directory is mounted, even if another process serves the

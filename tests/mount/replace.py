@@ -211,6 +211,8 @@ def history() -> None:
 
 
 def crash() -> None:
+    for directory in "mn":
+        Path(directory, "bare").touch()
     pohmelfs("mount", "-o", "log=log,writeback", "m")
     os.mkdir("m/part")
     pohmelfs("mount", "-o", "log=log,ro,subdir=/part", "n")
@@ -226,16 +228,37 @@ def crash() -> None:
     time.sleep(3)
     os.kill(pid, signal.SIGKILL)
     os.kill(int(os.environ["DATA"]), signal.SIGCONT)
-    until("the new mount", lambda: "mounted anew:" in Path("log").read_text())
+    assert_never_bare("mn", lambda: "mounted anew:" in Path("log").read_text())
     assert 'files=["/lost"]' in Path("log").read_text()
     assert Path("m/part/synced").read_text() == Path("n/synced").read_text() == "safe"
     assert os.path.samefile("m/part", "n")
     assert [bool(os.statvfs(directory).f_flag & os.ST_RDONLY) for directory in "mn"] == [False, True]
 
     os.kill(stats()["pid"], signal.SIGKILL)
-    subprocess.run(["umount", "-ilc", os.path.abspath("m"), os.path.abspath("n")], check=True)
+    until("the mount to die", lambda: fails(lambda: os.statvfs("m")))
+    for directory in "mn":
+        pohmelfs("umount", directory)
     until("the supervisor to give up", lambda: "is not mounted anew" in Path("log").read_text())
-    assert not os.path.ismount("m")
+    assert os.path.exists("m/bare") and os.path.exists("n/bare")
+
+    # Without a supervisor, the command takes the place of a dead mount in the same way.
+    pohmelfs("mount", "-o", "log=log,nosupervisor", "m")
+    os.kill(stats()["pid"], signal.SIGKILL)
+    until("the mount to die", lambda: fails(lambda: os.statvfs("m")))
+    again = start(PROGRAM, "mount", "-o", "log=log", "m")
+    assert_never_bare("m", lambda: again.poll() is not None)
+    assert Path("m/part/synced").read_text() == "safe"
+    pohmelfs("umount", "m")
+    assert os.path.exists("m/bare")
+
+
+def assert_never_bare(directories: str, is_back: Callable[[], bool]) -> None:
+    """Programs once wrote into the local directory while the dead mount was gone and the new one not there."""
+    deadline = time.monotonic() + 60
+    while not is_back():
+        assert time.monotonic() < deadline
+        assert not any(os.path.exists(f"{directory}/bare") for directory in directories)
+        time.sleep(0.001)
 
 
 def mount(*words: str) -> None:

@@ -150,7 +150,8 @@ async fn a_revoked_key_ends_its_own_mount_and_no_other() {
     let text = format!(
         r#"
         "$P" mount --key {first:?} -o writeback,log=log m
-        "$P" mount --key {second:?} -o log=log n 2>warning
+        fails "$P" mount --key {second:?} -o log=log n; cp said warning
+        "$P" mount --key {second:?} -o separate,log=log n
         mkdir m/job; touch m/job/file0; last=0
         "$P" keys revoke {} --key {admin:?}
         while [ $last -lt 999 ] && touch m/job/file$((last + 1)); do last=$((last + 1)); sleep 0.02; done

@@ -10,7 +10,7 @@ use super::super::{Failure, Global, text, tool};
 use super::{MountArgs, helper, options, umount};
 use crate::mount::fuse::mountinfo::MountEntry;
 use crate::mount::fuse::remount;
-use crate::mount::{status, table};
+use crate::mount::{overlap, status, table};
 
 pub(super) fn run(
     global: &Global,
@@ -19,9 +19,14 @@ pub(super) fn run(
     given: &options::Given,
 ) -> Result<ExitCode, Failure> {
     helper::enter(args.namespace.as_deref())?;
-    remount(dir, &given.fuse, given.sync).map_err(Failure::new)?;
-    let Some(mounted) = table::at(dir) else { return Ok(ExitCode::SUCCESS) };
     tool(global, async {
+        if !given.fuse.read_only
+            && let Some(mounted) = table::at(dir)
+        {
+            overlap::allow_writes(&mounted).await.map_err(Failure::new)?;
+        }
+        remount(dir, &given.fuse, given.sync).map_err(Failure::new)?;
+        let Some(mounted) = table::at(dir) else { return Ok(ExitCode::SUCCESS) };
         let names = unapplied(&args.options.join(","), &mounted).await.join(", ");
         if !names.is_empty() {
             text::complain(&format!("a remount does not change {names}: for that, unmount and mount again"));

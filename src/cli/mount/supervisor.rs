@@ -94,6 +94,13 @@ pub(super) async fn run(launch: &Launch, served: &Served) -> Result<ExitCode, Fa
          unsynced writes of the last second may be lost too",
         last.backlog
     );
+    if !rustix::process::geteuid().is_root() {
+        // fusermount3 refuses a dead directory. After an unmount, programs would write into the local one.
+        logs::error!(
+            "only root's mounts come back by themselves: stop its programs, unmount, and mount again"
+        );
+        return Ok(ExitCode::SUCCESS);
+    }
     let mut pause = PAUSE.min;
     loop {
         runtime::sleep(pause).await;

@@ -16,8 +16,8 @@ use super::super::{Failure, Global, progress, text, tool};
 use super::detach::Method;
 use super::helper;
 use crate::mount::fs::Backlog;
-use crate::mount::fuse::Errno;
 use crate::mount::fuse::mountinfo::MountEntry;
+use crate::mount::fuse::{Errno, detach_uncovered};
 use crate::mount::unmount::{self, NotStored, Program, Stored};
 use crate::mount::{status, table};
 use crate::runtime;
@@ -127,6 +127,9 @@ async fn unmount(mounted: &MountEntry, method: &Method) -> Result<(), String> {
         Ok(()) => why,
         Err(left) => format!("{left}\n{why}"),
     })?;
+    let place = mounted.dir.clone();
+    let uncovered = runtime::blocking("umount", move || detach_uncovered(&place)).await;
+    uncovered.map_err(|errno| format!("cannot unmount the dead mount on {dir}: {errno}"))?;
     let is_last = table::all_of(&mounted.device).is_empty();
     if let Some(program) = &mut program {
         stored = match stored {

@@ -20,10 +20,10 @@ use rustix::mount::{
 
 use super::device::Device;
 use super::error::{Errno, MountError};
-use super::mount_check::{FS_TYPE, SUBTYPE, check, find};
-use super::mountinfo::MountEntry;
+use super::mount_check::{MountTarget, SUBTYPE, check};
+use super::mountinfo::{FS_TYPE, MountEntry, topmost};
 use super::options::{Options, Shows, Submount};
-use super::sys;
+use super::{dead_mounts, sys};
 
 const CLONE: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE.union(OpenTreeFlags::OPEN_TREE_CLOEXEC);
 
@@ -71,7 +71,7 @@ impl DetachedTree {
     /// Returns a mount tree whose root is `options.subdir`, with the submounts. The filesystem must
     /// already answer requests. `dir` is the absolute path of any directory; the root of the filesystem is
     /// mounted there for a moment.
-    pub(super) fn below(self, options: &Options, dir: &Path) -> Result<Self, Errno> {
+    fn below(self, options: &Options, dir: &Path) -> Result<Self, Errno> {
         let subdir = Path::new("/").join(&options.subdir);
         let submounts = options.submounts.clone();
         let dir = dir.to_owned();
@@ -93,8 +93,16 @@ impl DetachedTree {
         ended.unwrap_or(Err(Errno::IO))
     }
 
-    /// Attaches the tree to `dir`.
-    pub(super) fn attach(self, dir: &Path) -> Result<(), Errno> {
+    /// Mounts what `options` name on `target`, in one step. The filesystem must already answer requests.
+    pub(super) fn mount_on(self, target: &MountTarget, options: &Options) -> Result<(), MountError> {
+        let dir = &target.dir;
+        let part =
+            if options.needs_tree() { self.below(options, dir).map_err(MountError::Subdir)? } else { self };
+        let attached = if target.has_dead_mount { dead_mounts::replace(part, dir) } else { part.attach(dir) };
+        attached.map_err(|errno| MountError::System { what: "mount", errno })
+    }
+
+    fn attach(self, dir: &Path) -> Result<(), Errno> {
         move_mount(&self.0, "", CWD, dir, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
     }
 }
@@ -179,9 +187,10 @@ pub(super) fn mount_root(dir: &Path, device: &Device, options: &Options) -> Resu
 /// # Errors
 /// [`MountError`]; nothing is mounted then.
 pub fn join(dir: &Path, device: OwnedFd, options: &Options) -> Result<MountEntry, MountError> {
-    let full = check(dir)?;
+    let target = check(dir)?;
+    let full = target.dir.clone();
     let device = Device::of(device);
-    let tree = if options.needs_tree() {
+    let tree = if options.needs_tree() || target.has_dead_mount {
         Some(DetachedTree::of(&device, options).map_err(MountError::Subdir)?)
     } else {
         mount_root(&full, &device, options)?;
@@ -192,11 +201,11 @@ pub fn join(dir: &Path, device: OwnedFd, options: &Options) -> Result<MountEntry
     // every call on the mount would wait for an answer that never comes.
     drop(device);
     if let Some(tree) = tree {
-        tree.below(options, &full).and_then(|part| part.attach(&full)).map_err(MountError::Subdir)?;
+        tree.mount_on(&target, options)?;
     }
     let joined = || {
         fs::metadata(&full).map_err(|e| MountError::system("use the mount", e))?;
-        let entry = find(&full).filter(|entry| entry.fs_type == FS_TYPE);
+        let entry = topmost(&full).filter(|entry| entry.fs_type == FS_TYPE);
         let entry = entry.ok_or(MountError::System { what: "find the mount", errno: Errno::NOENT })?;
         if entry.has("ro") && !options.read_only {
             // Make the filesystem writable. Other read-only mounts stay read-only, because each mount also
@@ -206,7 +215,10 @@ pub fn join(dir: &Path, device: OwnedFd, options: &Options) -> Result<MountEntry
         Ok(entry)
     };
     joined().inspect_err(|_| {
-        if let Err(error) = rustix::mount::unmount(&full, UnmountFlags::DETACH) {
+        // In the place of a dead mount, even a broken one must stay.
+        if !target.has_dead_mount
+            && let Err(error) = rustix::mount::unmount(&full, UnmountFlags::DETACH)
+        {
             logs::warn!(dir = %full.display(), %error, "cannot unmount after a failed start");
         }
     })
@@ -233,7 +245,7 @@ fn flags_of(options: &Options) -> MountFlags {
 /// read-only, or when the user is not root.
 pub fn remount(dir: &Path, options: &Options, sync: Option<bool>) -> Result<(), MountError> {
     let full: PathBuf = fs::canonicalize(dir).map_err(|e| MountError::system("find the directory", e))?;
-    let entry = find(&full).filter(|entry| entry.fs_type == FS_TYPE);
+    let entry = topmost(&full).filter(|entry| entry.fs_type == FS_TYPE);
     let entry = entry.ok_or_else(|| MountError::NotMounted(dir.to_owned()))?;
     mount_remount(&full, MountFlags::BIND | flags_of(options), "").map_err(|errno| match errno {
         Errno::BUSY => MountError::Writing(dir.to_owned()),

@@ -20,6 +20,7 @@ mod attr_refresh;
 mod blocking_answers;
 mod burst;
 mod connection;
+mod dead_mounts;
 mod device;
 mod dir_page;
 mod encode;
@@ -56,6 +57,7 @@ pub use attach::{join, remount};
 pub(crate) use attr_refresh::AttrRefresh;
 pub use blocking_answers::MappedPages;
 pub(crate) use connection::Connection;
+pub use dead_mounts::{dead_mount_on, detach_uncovered};
 pub(crate) use device::Device;
 pub use error::{Errno, MountError};
 pub use filesystem::Filesystem;
@@ -63,8 +65,7 @@ pub(crate) use handover_gate::{HeldCall, ReplyChannel};
 pub use interrupt::Interrupt;
 #[cfg(test)]
 pub(super) use interrupt::Interrupts;
-pub use mount_check::FS_TYPE;
-pub(crate) use mountpoint::detach;
+pub use mountinfo::FS_TYPE;
 pub use mountpoint::receive;
 pub use notification::Notification;
 #[cfg(test)]

@@ -1,19 +1,31 @@
-//! Finds out what is mounted on a directory, and whether a filesystem can be mounted there.
+//! Finds out whether a filesystem can be mounted on a directory.
 //!
-//! `mountpoint` and `attach` ask here before they mount or remount.
+//! `mountpoint` and `attach` ask here before they mount.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::dead_mounts::dead_mount_on;
 use super::error::{Errno, MountError};
-use super::mountinfo::{MountEntry, mounts};
+use super::mountinfo::{FS_TYPE, topmost};
 
-/// The filesystem type in `/proc/mounts`.
-pub const FS_TYPE: &str = "fuse.pohmelfs";
 pub(super) const SUBTYPE: &str = "pohmelfs";
 
-/// The absolute path of the directory, if it can be mounted on.
-pub(super) fn check(dir: &Path) -> Result<PathBuf, MountError> {
+/// A directory that can be mounted on.
+#[derive(Debug)]
+pub(super) struct MountTarget {
+    /// Its absolute path.
+    pub(super) dir: PathBuf,
+    /// True if the new mount takes the place of one whose program has died. Only root can do that.
+    pub(super) has_dead_mount: bool,
+}
+
+pub(super) fn check(dir: &Path) -> Result<MountTarget, MountError> {
+    if rustix::process::geteuid().is_root()
+        && let Some(dir) = dead_mount_on(dir)
+    {
+        return Ok(MountTarget { dir, has_dead_mount: true });
+    }
     let failed = |e: std::io::Error| match Errno::from_io_error(&e) {
         Some(Errno::NOENT) => MountError::Missing(dir.to_owned()),
         Some(Errno::NOTDIR) => MountError::NotDirectory(dir.to_owned()),
@@ -24,15 +36,10 @@ pub(super) fn check(dir: &Path) -> Result<PathBuf, MountError> {
     if !fs::metadata(&full).map_err(failed)?.is_dir() {
         return Err(MountError::NotDirectory(dir.to_owned()));
     }
-    if find(&full).is_some_and(|entry| entry.fs_type == FS_TYPE) {
+    if topmost(&full).is_some_and(|entry| entry.fs_type == FS_TYPE) {
         return Err(MountError::AlreadyMounted(dir.to_owned()));
     }
-    Ok(full)
-}
-
-/// The topmost mount on `dir`, which must be an absolute path.
-pub(super) fn find(dir: &Path) -> Option<MountEntry> {
-    mounts()?.into_iter().rfind(|entry| entry.dir == dir)
+    Ok(MountTarget { dir: full, has_dead_mount: false })
 }
 
 #[cfg(test)]

@@ -6,13 +6,15 @@ use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, open, statx};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 const TABLE: &str = "/proc/self/mountinfo";
+/// The type that the table gives for POHMELFS.
+pub const FS_TYPE: &str = "fuse.pohmelfs";
 
 /// A line of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,6 +79,16 @@ impl Changes {
 pub fn mounts() -> Option<Vec<MountEntry>> {
     // Read as bytes, because paths need not be UTF-8.
     Some(parse(&std::fs::read(TABLE).ok()?))
+}
+
+/// The topmost mount on `dir`, which must be an absolute path.
+pub(super) fn topmost(dir: &Path) -> Option<MountEntry> {
+    let here = Vec::from_iter(lines().into_iter().filter(|line| line.entry.dir == dir));
+    // A later mount may lie beneath an earlier one.
+    let is_covered = |line: &Line| {
+        here.iter().any(|other| other.parent == line.entry.id && other.entry.id != other.parent)
+    };
+    here.iter().rfind(|line| !is_covered(line)).map(|line| line.entry.clone())
 }
 
 /// An entry with what it takes to mount it again.

@@ -18,10 +18,11 @@ use rustix::net::{
 
 use super::attach::{DetachedTree, mount_root};
 use super::connection::Connection;
+use super::dead_mounts::detach_uncovered;
 use super::device::Device;
 use super::error::{DEVICE, Errno, HELPER, MountError};
-use super::mount_check::{FS_TYPE, SUBTYPE, check, find};
-use super::mountinfo::{MountEntry, mounts};
+use super::mount_check::{MountTarget, SUBTYPE, check};
+use super::mountinfo::{FS_TYPE, MountEntry, mounts, topmost};
 use super::options::Options;
 
 /// A mounted directory, and all other directories on which the same filesystem was mounted later. Dropping
@@ -31,26 +32,26 @@ pub struct Mountpoint {
     dir: PathBuf,
     connection: Connection,
     mounted: bool,
-    /// The filesystem whose subdirectory is still to be mounted on `dir`.
-    tree: Option<DetachedTree>,
+    /// The filesystem that is still to be mounted on `dir`, once it answers.
+    tree: Option<(DetachedTree, MountTarget)>,
 }
 
 impl Mountpoint {
     /// Mounts a new filesystem on `dir`. Its requests then arrive through the device. Once threads are
-    /// running that answer these requests, call [`Mountpoint::mount_subdir`].
+    /// running that answer these requests, call [`Mountpoint::complete`].
     pub fn mount(dir: &Path, options: &Options) -> Result<(Self, Device), MountError> {
-        let mut mountpoint =
-            Self { dir: check(dir)?, connection: Connection::default(), mounted: false, tree: None };
+        let target = check(dir)?;
+        let mut mountpoint = Self::of_other(&target.dir, Connection::default());
         if !rustix::process::geteuid().is_root() {
             let device = mount_by_helper(&mountpoint.dir, options)?;
             mountpoint.is_there();
             return Ok((mountpoint, device));
         }
         let device = Device::open().map_err(device_error)?;
-        if options.needs_tree() {
+        if options.needs_tree() || target.has_dead_mount {
             let tree = DetachedTree::of(&device, options).map_err(MountError::Subdir)?;
             mountpoint.connection = Connection::of(tree.minor().map_err(MountError::Subdir)?);
-            mountpoint.tree = Some(tree);
+            mountpoint.tree = Some((tree, target));
         } else {
             mount_root(&mountpoint.dir, &device, options)?;
             mountpoint.is_there();
@@ -70,16 +71,14 @@ impl Mountpoint {
 
     fn is_there(&mut self) {
         self.mounted = true;
-        let entry = find(&self.dir).filter(|entry| entry.fs_type == FS_TYPE);
+        let entry = topmost(&self.dir).filter(|entry| entry.fs_type == FS_TYPE);
         self.connection = Connection::of(entry.map_or(0, |entry| entry.minor()));
     }
 
-    /// Mounts the directory `subdir` of the filesystem. Does nothing if [`Mountpoint::mount`] has mounted the
-    /// root of the filesystem.
-    pub fn mount_subdir(&mut self, options: &Options) -> Result<(), MountError> {
-        let Some(tree) = self.tree.take() else { return Ok(()) };
-        let part = tree.below(options, &self.dir).map_err(MountError::Subdir)?;
-        part.attach(&self.dir).map_err(|errno| MountError::System { what: "mount", errno })?;
+    /// Mounts the filesystem, unless [`Mountpoint::mount`] could do that at once.
+    pub fn complete(&mut self, options: &Options) -> Result<(), MountError> {
+        let Some((tree, target)) = self.tree.take() else { return Ok(()) };
+        tree.mount_on(&target, options)?;
         self.mounted = true;
         Ok(())
     }
@@ -138,8 +137,9 @@ impl Mountpoint {
     fn unmount_from(&self, dir: &Path, flags: UnmountFlags) -> Result<(), Errno> {
         if rustix::process::geteuid().is_root() {
             return match rustix::mount::unmount(dir, flags | UnmountFlags::NOFOLLOW) {
+                Ok(()) => detach_uncovered(dir),
                 // Another program has unmounted it.
-                Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(()),
+                Err(Errno::INVAL | Errno::NOENT) => Ok(()),
                 Err(e) => Err(e),
             };
         }
@@ -168,12 +168,6 @@ impl Drop for Mountpoint {
             logs::error!(dir = %self.dir.display(), error = %e, "cannot unmount");
         }
     }
-}
-
-/// Takes a mount whose program has died off its directory.
-pub fn detach(dir: &Path) -> Result<(), MountError> {
-    let detached = Mountpoint::of_other(dir, Connection::default()).unmount_from(dir, UnmountFlags::DETACH);
-    detached.map_err(|errno| MountError::System { what: "detach the dead mount", errno })
 }
 
 fn device_error(errno: Errno) -> MountError {

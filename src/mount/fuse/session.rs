@@ -203,7 +203,7 @@ fn start<F: Filesystem>(
     devices.extend((1..reader_count).map(|_| device.another().unwrap_or(device.clone())));
     let agreed = Agreed { mountpoint, devices, rings, negotiated };
     let mut mount = run(filesystem, notifier, agreed, Stage::Open, handle)?;
-    mount.mountpoint.mount_subdir(options)?;
+    mount.mountpoint.complete(options)?;
     mount.mountpoint.set_read_ahead(options.read_ahead_kb);
     Ok(mount)
 }

@@ -1,6 +1,6 @@
 //! Mounts anew where a program has died, on all directories of its filesystem.
 //!
-//! Holds: only a mount that answers "not connected" is detached, and only after the cluster has answered.
+//! Holds: only a mount that answers "not connected" is replaced, and only after the cluster has answered.
 //! Each directory gets what it showed, wherever that has moved, with its flags and its submounts. One that
 //! cannot have them stays dead, and does not hold up the others.
 //! Not here: noticing the death (the supervisor, in `cli`).
@@ -17,12 +17,11 @@ use super::{Behind, HOPELESS_CLOSE_TIMEOUT, MountOptions, Server, Service, Start
 use crate::client::{Client, ClientError};
 use crate::fs::Backlog;
 use crate::fuse::mountinfo::{self, Line, MountEntry};
-use crate::fuse::{self, Connection, Errno, MountError, Request, Shows, Submount};
+use crate::fuse::{self, Connection, Errno, FS_TYPE, MountError, Request, Shows, Submount};
 use crate::ipc::IpcStream;
 use crate::runtime;
 use crate::shared_superblock::Others;
-use crate::table;
-use crate::types::{FileKind, FsError, InodeId, ROOT_INODE};
+use crate::types::{FsError, InodeId, ROOT_INODE};
 
 /// A forced unmount ends the connection first, and leaves the table within this time.
 const UNMOUNT_TIME: Duration = Duration::from_millis(200);
@@ -51,10 +50,21 @@ impl Served {
         format!("0:{}", self.connection.minor)
     }
 
-    /// Its entries in the table of mounts.
+    /// Its entries in the table of mounts, except those that a new mount has replaced.
     pub fn mounts(&self) -> Vec<MountEntry> {
-        let mounts = table::all_of(&self.device());
+        let table = mountinfo::lines();
+        let own = table.iter().filter(|line| self.shows(&table, line));
+        let mounts = own.map(|line| line.entry.clone()).collect();
         if self.connection.has_its_number() { mounts } else { Vec::new() }
+    }
+
+    fn shows(&self, table: &[Line], line: &Line) -> bool {
+        let replaces = |other: &Line| {
+            other.parent == line.entry.id
+                && other.entry.dir == line.entry.dir
+                && other.entry.fs_type == FS_TYPE
+        };
+        line.entry.device == self.device() && line.entry.fs_type == FS_TYPE && !table.iter().any(replaces)
     }
 
     /// Fails all its requests, as the end of its program would.
@@ -72,7 +82,7 @@ impl Served {
         let table = mountinfo::lines();
         let device = self.device();
         let lines = table.iter().zip(submounts::outer_mounts(&table, &device));
-        let outermost = lines.filter(|(line, outer)| line.entry.device == device && outer.is_none());
+        let outermost = lines.filter(|(line, outer)| outer.is_none() && self.shows(&table, line));
         let outermost = outermost.map(|(line, _)| line.clone()).collect();
         if self.connection.has_its_number() { outermost } else { Vec::new() }
     }
@@ -95,9 +105,6 @@ impl Plan<'_> {
         fuse.source = line.entry.source.clone();
         fuse.sync = line.entry.options.split(',').any(|o| o == "sync");
         for noted in self.submounts.iter().filter(|noted| noted.outer == line.entry.id) {
-            if !rustix::process::geteuid().is_root() {
-                return Err(refuse("it had mounts inside, which only root can bring back: unmount it"));
-            }
             let shows = match (&noted.own, &noted.tree) {
                 (Some(own), _) => Shows::Own(Box::new(self.fuse_options(own).await?)),
                 (None, Some(tree)) => Shows::Tree(tree.clone()),
@@ -185,14 +192,11 @@ pub struct AtStake {
     pub servers: Vec<String>,
 }
 
-/// Takes a dead mount off `dir`.
-pub(super) async fn detach(dir: &Path) -> Result<(), MountError> {
+/// Fails if somebody has unmounted the dead mount on `dir`.
+pub(super) async fn require_dead(dir: &Path) -> Result<(), MountError> {
+    let gone = MountError::Protocol(format!("{} has no dead mount", dir.display()));
     let dir = dir.to_owned();
-    runtime::blocking("unmount", move || match rustix::fs::statfs(&dir) {
-        Err(Errno::NOTCONN | Errno::CONNABORTED) => fuse::detach(&dir),
-        _ => Err(MountError::Protocol(format!("{} has no dead mount", dir.display()))),
-    })
-    .await
+    runtime::blocking("look at a mount", move || fuse::dead_mount_on(&dir).map(drop).ok_or(gone)).await
 }
 
 impl Service {
@@ -299,16 +303,10 @@ impl Service {
         dir: &Path,
         options: MountOptions,
     ) -> Result<(), StartError> {
-        // Look first: after the detach, a failure would leave the bare directory open to writers.
-        let is_past =
-            matches!(&self.behind, Behind::Own(server) if server.fs.snapshots().shown_snapshot().is_some());
-        if !is_past && client.stat(&options.subdir).await.map_err(StartError::Subdir)?.kind != FileKind::Dir {
-            return Err(StartError::NotDirectory(options.subdir));
-        }
         let Behind::Own(server) = &self.behind else {
-            let others = Others::find(client, &[]).await;
-            detach(dir).await?;
-            let (joined, warnings) = others.join(dir, &options).await;
+            let others = Others::find(client, dir, &options, &[]).await;
+            require_dead(dir).await?;
+            let (joined, warnings) = others.join(&options, true).await?;
             return joined.map(drop).ok_or_else(|| MountError::Protocol(warnings.join("; ")).into());
         };
         let below =
@@ -316,7 +314,7 @@ impl Service {
         let fuse = options.fuse.rooted_at(server.root_dir(), below);
         let device =
             server.mount.device().try_clone().map_err(|e| MountError::system("share the device", e))?;
-        detach(dir).await?;
+        require_dead(dir).await?;
         let dir = dir.to_owned();
         Ok(runtime::blocking("join a mount", move || fuse::join(&dir, device, &fuse).map(drop)).await?)
     }

@@ -39,7 +39,7 @@ impl Server {
         warnings: &mut Vec<String>,
     ) -> Result<Self, StartError> {
         let mut feeds: Vec<_> = notify.iter().map(|path| Feed::new(path)).collect();
-        // After a crash, the bare directory shows now, so the feeds are opened in the background.
+        // After a crash, no feed may hold the mount up, so they are opened in the background.
         if !is_dead {
             for (feed, path) in feeds.iter_mut().zip(notify) {
                 let refusal = |e| format!("-o notify: cannot watch {} of the cluster: {e}", path.display());
