@@ -157,6 +157,9 @@ impl Service {
                 Box::pin(Self::recover(&client, &options, dir, &dead, link)).await
             }
         };
+        if let Ok(Self { behind: Behind::Own(server), .. }) = &started {
+            server.try_syncs_out().await;
+        }
         if let Ok(Self { behind: Behind::Other(joined), warnings, .. }) = &mut started {
             let with = joined.with.display();
             for (name, _) in given.into_iter().filter(|(_, is_given)| *is_given) {
@@ -468,6 +471,13 @@ impl Server {
         let fuse = fuse_options(options).rooted_at(top, subdir);
         let mount = Mount::start(Arc::new(fs.clone()), notifier, dir, fuse).await?;
         Ok(Self::around(mount, fs, options))
+    }
+
+    /// Finds out whether a sync waits, while the cluster is known to answer.
+    async fn try_syncs_out(&self) {
+        if self.fs.client().writes_back() && !self.mount.holds_syncs().await {
+            logs::info!("sync(2) and syncfs(2) do not wait for this mount: flush it with `sync DIR`");
+        }
     }
 
     /// The path of the served directory in the cluster.

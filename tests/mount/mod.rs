@@ -55,6 +55,7 @@ mod space;
 mod starved;
 mod steady_reader;
 mod still_files;
+mod syncs;
 mod tour;
 mod two_mounts;
 mod unmounts;

@@ -46,7 +46,7 @@ remount() {
     while [ "$(stat -c %d served)" = "$device" ]; do
         await pohmelfs umount served
         mount -t tmpfs tmpfs "$(mktemp -d -p .)"
-        pohmelfs mount -o long_cookies,fence=file,log=served.log served
+        pohmelfs mount -o fence=file,log=served.log served
     done
 }
 has_stream() {
@@ -74,7 +74,7 @@ export POHMELFS_CLUSTER=127.0.0.1:7000
 pohmelfs init --hosts 127.0.0.1 --no-keys --meta-dir "$PWD" --data-dirs "$PWD" >/dev/null
 pohmelfs serve --config 127.0.0.1.toml &>servers.log &
 await pohmelfs status
-pohmelfs mount -o long_cookies,fence=file,log=served.log served
+pohmelfs mount -o fence=file,log=served.log served
 pohmelfs mount -o separate,log=other.log other
 mkdir -m 777 other/dir
 

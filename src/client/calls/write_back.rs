@@ -23,6 +23,11 @@ impl Client {
         may
     }
 
+    /// Leaves the write-back mode for good. A later change returns when it and all before it are durable.
+    pub fn stop_write_back(&self) {
+        self.core.delegations.stop();
+    }
+
     fn may_own(&self) -> bool {
         self.core.connection.require(Need::Write).is_ok()
     }
@@ -93,10 +98,10 @@ impl Client {
         self.core.delegations.has(inode)
     }
 
-    /// True after a successful [`Client::start_write_back`].
+    /// True from a successful [`Client::start_write_back`] until [`Client::stop_write_back`].
     #[must_use]
     pub fn writes_back(&self) -> bool {
-        self.core.delegations.is_on()
+        self.core.delegations.is_on() && !self.core.delegations.has_stopped()
     }
 
     /// Statistics of this client's write-back mode.

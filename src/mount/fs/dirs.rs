@@ -10,15 +10,16 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
+use super::Common;
 use super::access_times::AccessTimes;
 use super::convert::{errno, flag};
 use super::dir_cookies::{DirCookies, NextName};
 use super::entries::Entries;
 use super::inotify::Inotify;
 use super::kernel::{Arrival, KernelCache, LongNames};
+use super::nfs_servers::NfsServers;
 use super::open_files::{HandedHandles, Handles, OpenInodes};
 use super::syncfs::Syncer;
-use super::{Common, caller};
 use crate::client::{Client, ClientError};
 use crate::fuse::{Answer, Caller, DirPage, Errno, Opened};
 use crate::runtime::{self, Task};
@@ -128,14 +129,6 @@ struct Ahead {
     next: Option<(u64, Task<Result<Page, ClientError>>)>,
 }
 
-/// True for a reader that gets a position from one open of a directory, and continues from that position in a
-/// later open of the same directory. The kernel's NFS server does so, because it opens the directory anew for
-/// each page. The mount recognizes such a reader by two signs: the caller may be a kernel thread, and the
-/// open lacks `O_DIRECTORY`. The C library and most programs set that flag.
-pub(super) fn goes_on_elsewhere(caller: &Caller, flags: u32) -> bool {
-    flags & flag::DIRECTORY == 0 && caller::may_be_kernel(caller.pid)
-}
-
 /// Fetches a page of names. If `with_attrs` is true, also fetches their attributes into the client's records.
 async fn read_page(
     client: Client,
@@ -181,6 +174,7 @@ async fn read_page(
 pub(super) struct Directories {
     handles: Handles<OpenDir>,
     long_cookies: bool,
+    nfs_servers: Arc<NfsServers>,
     client: Client,
     kernel: Arc<KernelCache>,
     inodes: Arc<OpenInodes>,
@@ -203,6 +197,7 @@ impl Directories {
         Self {
             handles: Handles::default(),
             long_cookies: common.options.long_cookies,
+            nfs_servers: common.nfs_servers.clone(),
             client: common.client.clone(),
             kernel: common.kernel.clone(),
             inodes: common.inodes.clone(),
@@ -230,7 +225,7 @@ impl Directories {
         if let Some(client) = acting {
             client.access(inode, Access::READ).await.map_err(|e| errno(&e))?;
         }
-        let is_long = self.long_cookies || goes_on_elsewhere(&caller, flags);
+        let is_long = self.long_cookies || self.nfs_servers.goes_on_elsewhere(caller.pid, flags);
         let cookies = if is_long { DirCookies::long() } else { DirCookies::default() };
         let reader = Mutex::new(Reader { cookies, at: 0, ahead: Ahead::default() });
         let no_atime = flags & flag::NO_ATIME != 0;

@@ -42,6 +42,7 @@ mod kernel_inode;
 mod locks;
 mod many_groups;
 mod names;
+mod nfs_servers;
 mod open_files;
 mod opening;
 mod sealings;
@@ -85,6 +86,7 @@ use self::kernel::{
 };
 use self::kernel_inode::Write;
 use self::locks::{FenceReports, FencedCalls, Locks, Tracer};
+use self::nfs_servers::NfsServers;
 use self::open_files::size_limit::SizeLimits;
 use self::open_files::writer::Writer;
 use self::open_files::{Handles, OpenFile, OpenInodes};
@@ -118,7 +120,7 @@ pub struct FsOptions {
     /// Age at which written bytes are sent to the cluster.
     pub flush_age: Duration,
     /// If true, positions in a directory are numbers of 63 bits that stay valid from one open of the
-    /// directory to the next. If false, only the kernel's NFS server gets such numbers; all other readers get
+    /// directory to the next. If false, only NFS servers get such numbers; all other readers get
     /// numbers of 31 bits.
     pub long_cookies: bool,
     /// Which reads set access times.
@@ -146,6 +148,7 @@ struct Common {
     kernel: Arc<KernelCache>,
     inodes: Arc<OpenInodes>,
     files: Arc<Handles<OpenFile>>,
+    nfs_servers: Arc<NfsServers>,
 }
 
 impl Common {
@@ -154,7 +157,9 @@ impl Common {
         client.attach_kernel(kernel.clone());
         let maps_users = client.key().is_some_and(|key| key.info().users != KeyUsers::Any);
         let (inodes, files) = Default::default();
-        Self { options, maps_users, client, home: Handle::current(), notifier, kernel, inodes, files }
+        let nfs_servers = Arc::new(NfsServers::new(&client));
+        let home = Handle::current();
+        Self { options, maps_users, client, home, notifier, kernel, inodes, files, nfs_servers }
     }
 }
 
@@ -198,6 +203,7 @@ struct Shared {
     snapshots: Snapshots,
     control: Control,
     consumers: Consumers,
+    nfs_servers: Arc<NfsServers>,
     #[cfg(test)]
     writer: Arc<Writer>,
 }
@@ -234,7 +240,7 @@ impl Shared {
         let snapshots = Snapshots::new(&common, &pinned_reads, &entries, &space, &timeouts);
         let control = Control::new(&common);
         let consumers = Consumers::new(&common);
-        let Common { options, maps_users, client, notifier, kernel, inodes, files, .. } = common;
+        let Common { options, maps_users, client, notifier, kernel, inodes, files, nfs_servers, .. } = common;
         Self {
             options,
             maps_users,
@@ -271,6 +277,7 @@ impl Shared {
             snapshots,
             control,
             consumers,
+            nfs_servers,
             #[cfg(test)]
             writer,
         }
@@ -378,6 +385,7 @@ impl MountFs {
         if workarounds.refuses(&request).await {
             return Err(Errno::STALE);
         }
+        self.shared.nfs_servers.note(&request);
         let acting = || self.acting_for(&request)?.acting;
         if snapshots.concerns(&request)
             && let Some(answer) = Box::pin(snapshots.answer(&request, acting, &interrupt)).await
@@ -588,6 +596,18 @@ impl Filesystem for MountFs {
             // The rest is not brief: operations on blocks, on pages of directories, and on locks.
             _ => false,
         }
+    }
+
+    fn has_unsynced(&self) -> bool {
+        self.shared.syncer.has_backlog()
+    }
+
+    async fn store_unsynced(&self) -> Result<(), Errno> {
+        self.shared.syncer.store_for_sync().await
+    }
+
+    fn loss_count(&self) -> u64 {
+        self.shared.client.lost_count()
     }
 
     fn forget(&self, inode: u64, count: u64) {

@@ -350,6 +350,11 @@ impl OpenInodes {
         closed.filter(|file| !file.overlay().is_empty()).cloned().collect()
     }
 
+    pub(super) fn has_unpublished(&self) -> bool {
+        let shards = self.slots.lock_all();
+        shards.iter().flat_map(|shard| shard.values()).any(|slot| !slot.file.overlay().is_empty())
+    }
+
     /// All files with unpublished writes.
     pub(super) fn unpublished(&self) -> Vec<File> {
         let shards = self.slots.lock_all();

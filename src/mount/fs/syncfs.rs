@@ -137,6 +137,20 @@ impl Syncer {
     pub(super) async fn syncfs(&self) -> Result<Answer, Errno> {
         let client = &self.client;
         let mark = client.sync_mark();
+        self.store_for_sync().await?;
+        if client.lost_count() > 0 {
+            client.sync_changes(ROOT_INODE, &mark).await.map_err(|e| errno(&e))?;
+        }
+        Ok(Answer::Done)
+    }
+
+    /// True if the backlog is not empty.
+    pub(super) fn has_backlog(&self) -> bool {
+        // In this order, because the bytes of a file move into the log.
+        self.inodes.has_unpublished() || self.client.unstored().changes > 0
+    }
+
+    pub(super) async fn store_for_sync(&self) -> Result<(), Errno> {
         self.while_progressing(self.store_received()).await.map_err(|error| {
             // `sync(2)` cannot return an error.
             logs::error!(%error, files = ?self.backlog_names(), "a sync cannot store {}", self.backlog());
@@ -145,11 +159,7 @@ impl Syncer {
                 SyncError::Flush(error) => errno(&error),
                 SyncError::Pages(errno) => errno,
             }
-        })?;
-        if client.lost_count() > 0 {
-            client.sync_changes(ROOT_INODE, &mark).await.map_err(|e| errno(&e))?;
-        }
-        Ok(Answer::Done)
+        })
     }
 
     /// The fsync of a directory: stores the log and what closed files have left behind, and reports losses.

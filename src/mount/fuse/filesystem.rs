@@ -45,6 +45,22 @@ pub trait Filesystem: Send + Sync + 'static {
         false
     }
 
+    /// True while an answered change is not durable. Where the kernel sends no [`Op::Syncfs`], the transport
+    /// makes syncs wait with this method and the next two.
+    fn has_unsynced(&self) -> bool {
+        false
+    }
+
+    /// Makes all answered changes durable, or fails after a timeout.
+    fn store_unsynced(&self) -> impl Future<Output = Result<(), Errno>> + Send {
+        std::future::ready(Ok(()))
+    }
+
+    /// A number that grows whenever answered changes are lost.
+    fn loss_count(&self) -> u64 {
+        0
+    }
+
     /// The kernel drops `count` of its references to `inode`, which it got from lookups, creates and
     /// directory pages. When no reference is left, the kernel no longer knows the inode. Not called for
     /// references that remain at the unmount. Must not block.

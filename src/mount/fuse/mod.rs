@@ -18,6 +18,7 @@ mod answer;
 mod attach;
 mod attr_refresh;
 mod blocking_answers;
+mod bolt_keeper;
 mod burst;
 mod connection;
 mod dead_mounts;
@@ -49,6 +50,7 @@ mod serve;
 mod session;
 mod size_probe;
 mod stats;
+mod sync_bolts;
 mod sys;
 mod uring;
 

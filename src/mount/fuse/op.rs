@@ -409,3 +409,30 @@ pub enum Op {
     /// The filesystem is unmounted; no request follows. → `Done`
     Destroy,
 }
+
+impl Op {
+    /// True if a program may have changed names, attributes or contents once it has the answer. The kernel
+    /// writes mapped pages back in the background, and a close is the first call that waits for them.
+    #[must_use]
+    pub const fn may_change(&self) -> bool {
+        matches!(
+            self,
+            Self::Setattr(_)
+                | Self::Symlink { .. }
+                | Self::Mknod { .. }
+                | Self::Mkdir { .. }
+                | Self::Unlink { .. }
+                | Self::Rmdir { .. }
+                | Self::Rename { .. }
+                | Self::Link { .. }
+                | Self::Create { .. }
+                | Self::Tmpfile { .. }
+                | Self::Write { from_cache: false, .. }
+                | Self::SetXattr { .. }
+                | Self::RemoveXattr { .. }
+                | Self::Fallocate { .. }
+                | Self::CopyFileRange { .. }
+                | Self::Flush { .. }
+        )
+    }
+}

@@ -189,6 +189,11 @@ impl Negotiated {
         self.minor >= 44
     }
 
+    /// True if the kernel tells the mount of `sync(2)` and `syncfs(2)`, and waits for its answer.
+    pub(crate) const fn sends_syncfs(&self) -> bool {
+        self.capabilities & super::abi::cap::HAS_SYNCFS != 0
+    }
+
     /// True if the kernel can expire a name without dropping it (Linux 6.5).
     pub(crate) const fn expires_names(&self) -> bool {
         self.capabilities & super::abi::cap::HAS_EXPIRE_ONLY != 0

@@ -69,7 +69,11 @@ pub(crate) struct Inside<'m> {
 impl Inside<'_> {
     /// Opens a node with `O_PATH`. If the kernel does not have the node, it looks up `.` in it.
     pub(crate) fn open(&self, node: u64) -> Result<OwnedFd, Errno> {
-        sys::open_node(node)
+        sys::open_node(node, libc::O_PATH)
+    }
+
+    pub(super) fn open_for_writing(&self, node: u64) -> Result<OwnedFd, Errno> {
+        sys::open_node(node, libc::O_RDWR)
     }
 
     pub(crate) fn sleep(&self, time: Duration) {

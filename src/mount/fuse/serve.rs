@@ -31,6 +31,7 @@ use super::lifecycle::Until;
 use super::op::{Op, Request};
 use super::parse::{Expected, Limits, parse};
 use super::stats::Stats;
+use super::sync_bolts::{SyncBolts, is_bolt};
 use crate::runtime::{self, Handle, Instant};
 
 /// The destination of the answer to one request.
@@ -59,6 +60,8 @@ pub struct Server<F> {
     pub limits: Limits,
     /// The runtime of the mount.
     pub runtime: Handle,
+    /// Set if the kernel tells the mount of no sync.
+    pub bolts: Option<SyncBolts>,
 }
 
 /// The parts that a request keeps until it is answered.
@@ -85,7 +88,10 @@ impl<F: Filesystem> Server<F> {
 
     /// Like [`Server::serve`]. Unless `lent` is empty, it is the data of a write, which `body` then lacks.
     pub fn serve_lent<S: Sink>(&self, header: &abi::InHeader, body: Bytes, lent: Bytes, mut sink: S) {
-        self.shared.stats.began();
+        let bolts = if is_bolt(header.inode) { self.bolts.as_ref() } else { None };
+        if bolts.is_none() {
+            self.shared.stats.began();
+        }
         let received =
             Received { origin: sink.origin(), header: *header, body: body.clone(), lent: lent.clone() };
         let parsed = parse(header, body, lent, self.limits).and_then(|(request, expected)| {
@@ -101,6 +107,7 @@ impl<F: Filesystem> Server<F> {
             opcode: header.opcode,
             expected: Expected::Done,
             is_direct_read: false,
+            is_counted: bolts.is_none(),
             began: runtime::now(),
             shared: self.shared.clone(),
         };
@@ -112,6 +119,10 @@ impl<F: Filesystem> Server<F> {
             }
             Err(errno) => return reply.send(Err(errno)),
         };
+        if let Some(bolts) = bolts {
+            return bolts.serve(&request, move |answer| reply.answer(answer));
+        }
+        let bolts = if request.op.may_change() { self.bolts.clone() } else { None };
         let filesystem = self.filesystem.clone();
         let _elsewhere = (!filesystem.is_brief(&request.op)).then(|| self.runtime.enter());
         let interrupt = self.shared.interrupts.of(header.unique);
@@ -137,8 +148,13 @@ impl<F: Filesystem> Server<F> {
                     None => running = gate.pass_again(running, last_stage, &received).await,
                 }
             };
-            let expected = reply.expected;
-            reply.send(answer.and_then(|answer| encode(answer, expected)));
+            let covered = match bolts {
+                Some(bolts) => bolts.cover(&*filesystem).await,
+                None => Ok(()),
+            };
+            // A file that is open must be closed, and that close reports the error.
+            let is_open = matches!(answer, Ok(Answer::Create(..)));
+            reply.answer(if is_open { answer } else { answer.and_then(|answer| covered.map(|()| answer)) });
         });
         // A handler that has its answer in memory, for example in a cache, usually finishes at the first
         // poll. So poll once here: no other thread has to be woken then. A handler that waits is polled again
@@ -181,6 +197,9 @@ impl<F: Filesystem> Server<F> {
     }
 
     fn forget(&self, inode: u64, count: u64) {
+        if is_bolt(inode) {
+            return;
+        }
         self.shared.stats.forgot(count);
         let forget = AssertUnwindSafe(|| self.filesystem.forget(inode, count));
         if std::panic::catch_unwind(forget).is_err() {
@@ -230,16 +249,24 @@ struct Reply<S: Sink> {
     opcode: u32,
     expected: Expected,
     is_direct_read: bool,
+    /// False for a request that the transport has caused itself.
+    is_counted: bool,
     began: Instant,
     shared: Arc<Shared>,
 }
 
 impl<S: Sink> Reply<S> {
+    fn answer(&mut self, answer: Result<Answer, Errno>) {
+        self.send(answer.and_then(|answer| encode(answer, self.expected)));
+    }
+
     /// Sends the answer. Does nothing when called again.
     fn send(&mut self, answer: Result<Encoded, Errno>) {
         if let Some(sink) = self.sink.take() {
             // Counted before sending, so that a caller with the answer also finds it in the statistics.
-            self.shared.stats.ended(self.opcode, self.began.elapsed(), answer.is_err());
+            if self.is_counted {
+                self.shared.stats.ended(self.opcode, self.began.elapsed(), answer.is_err());
+            }
             self.shared.interrupts.answered(self.unique);
             if self.is_direct_read && MappedPages::exist() {
                 sink.send_aside(self.unique, answer, &self.shared);

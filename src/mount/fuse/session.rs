@@ -37,6 +37,7 @@ use super::parse::Limits;
 use super::serve::{Server, Shared};
 use super::size_probe::SizeProbe;
 use super::stats::Stats;
+use super::sync_bolts::SyncBolts;
 use super::uring::{Rings, RunningRings};
 use crate::runtime::{self, Handle};
 
@@ -57,6 +58,7 @@ pub struct Mount {
     intake: Intake,
     stats: Arc<Stats>,
     negotiated: Negotiated,
+    bolts: Option<SyncBolts>,
     phases: watch::Receiver<Phase>,
 }
 
@@ -129,6 +131,15 @@ impl Mount {
         self.negotiated
     }
 
+    /// True if `sync(2)` and `syncfs(2)` wait for the filesystem.
+    #[macros::boxed]
+    pub async fn holds_syncs(&self) -> bool {
+        match &self.bolts {
+            Some(bolts) => bolts.work().await,
+            None => self.negotiated.sends_syncfs(),
+        }
+    }
+
     /// Returns when the filesystem is unmounted, by any program, and no more requests arrive. Dropping this
     /// call loses nothing.
     pub async fn gone(&self) {
@@ -142,7 +153,8 @@ impl Mount {
     /// When the directory is still mounted, for instance because the user may not unmount it.
     #[macros::boxed]
     pub async fn unmount(self) -> Result<(), MountError> {
-        let Self { mut mountpoint, phases, .. } = self;
+        let Self { mut mountpoint, phases, bolts, .. } = self;
+        bolts.iter().for_each(SyncBolts::close);
         let connection = mountpoint.connection();
         let mut unmounting = Box::pin(runtime::blocking("unmount", move || {
             mountpoint.unmount().or_else(|e| {
@@ -233,6 +245,7 @@ fn run<F: Filesystem>(
     let stats = Arc::new(Stats::default());
     let interrupts = Arc::new(Interrupts::default());
     let until_end = Until { phase: Phase::Ended, phases: phases.clone(), then: None };
+    let bolts = super::bolt_keeper::start(filesystem, &device, negotiated, handle)?;
     let server = Arc::new(Server {
         filesystem: filesystem.clone(),
         shared: Arc::new(Shared {
@@ -247,6 +260,7 @@ fn run<F: Filesystem>(
             setxattr_ext: negotiated.capabilities & abi::cap::SETXATTR_EXT != 0,
         },
         runtime: handle.clone(),
+        bolts: bolts.clone(),
     });
     let rings = rings.map(|rings| rings.start(&device, &server, mountpoint.connection())).transpose();
     let rings = rings.map_err(MountError::Uring)?;
@@ -255,8 +269,10 @@ fn run<F: Filesystem>(
     let intake =
         Intake::new(&server, devices.clone(), rings.as_ref().map(RunningRings::queues).unwrap_or_default());
     let closing = notifier.clone();
+    let closing_bolts = bolts.clone();
     let when_gone = move || {
         closing.close();
+        closing_bolts.iter().for_each(SyncBolts::close);
         interrupts.interrupt_all();
         drop(rings);
     };
@@ -272,7 +288,7 @@ fn run<F: Filesystem>(
         })?;
     }
     start_notifier(notifier.clone(), device.clone(), server.shared.clone())?;
-    Ok(Mount { mountpoint, device, intake, stats, negotiated, phases: watching })
+    Ok(Mount { mountpoint, device, intake, stats, negotiated, bolts, phases: watching })
 }
 
 fn start_notifier(notifier: Notifier, device: Device, shared: Arc<Shared>) -> Result<(), MountError> {

@@ -9,6 +9,7 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
+use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap, munmap};
 use rustix::thread::{Pid, UnshareFlags, unshare_unsafe};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -71,12 +72,12 @@ pub(super) fn own_directory() -> Result<(), Errno> {
     unsafe { unshare_unsafe(UnshareFlags::FS) }
 }
 
-/// Opens a node of the FUSE filesystem that has the working directory, with `O_PATH`.
-pub(super) fn open_node(node: u64) -> Result<OwnedFd, Errno> {
+/// Opens a node of the FUSE filesystem that has the working directory.
+pub(super) fn open_node(node: u64, flags: libc::c_int) -> Result<OwnedFd, Errno> {
     let [high, low] = [node >> 32, node & 0xffff_ffff].map(|half| u32::try_from(half).unwrap_or(0));
     // `struct file_handle`: length and type, then the node and its generation (`fuse_encode_fh`).
     let handle: [u32; 5] = [12, 0x81, high, low, 0];
-    let flags = libc::O_PATH | libc::O_CLOEXEC;
+    let flags = flags | libc::O_CLOEXEC;
     // SAFETY: the kernel reads as many bytes as the handle says, and does not keep the pointer.
     let opened =
         unsafe { libc::syscall(libc::SYS_open_by_handle_at, libc::AT_FDCWD, handle.as_ptr(), flags) };
@@ -84,6 +85,40 @@ pub(super) fn open_node(node: u64) -> Result<OwnedFd, Errno> {
         // SAFETY: the descriptor is new, so nothing else owns it.
         Ok(fd @ 0..) => Ok(unsafe { OwnedFd::from_raw_fd(fd) }),
         _ => Err(Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO)),
+    }
+}
+
+/// A writable mapping of a file, which the program never touches. Children do not inherit it.
+pub(super) struct SharedMapping {
+    start: *mut std::ffi::c_void,
+    len: usize,
+}
+
+impl SharedMapping {
+    pub(super) fn of(file: &OwnedFd, len: usize) -> Result<Self, Errno> {
+        let access = ProtFlags::READ | ProtFlags::WRITE;
+        // SAFETY: the kernel chooses a free address, and no reference to that memory is made.
+        let start = unsafe { mmap(std::ptr::null_mut(), len, access, MapFlags::SHARED, file, 0) }?;
+        let mapping = Self { start, len };
+        // SAFETY: the range is that of the mapping, and the advice changes no contents.
+        unsafe { madvise(start, len, Advice::LinuxDontFork) }.map(|()| mapping)
+    }
+
+    /// Makes a page dirty. Unlike a store, this raises no signal if it fails.
+    pub(super) fn dirty(&self, page: usize) -> Result<(), Errno> {
+        let page_len = rustix::param::page_size();
+        assert!((page + 1) * page_len <= self.len, "page {page} of {} bytes", self.len);
+        // SAFETY: the page lies in the mapping, and the advice changes no contents.
+        unsafe {
+            madvise(self.start.wrapping_byte_add(page * page_len), page_len, Advice::LinuxPopulateWrite)
+        }
+    }
+}
+
+impl Drop for SharedMapping {
+    fn drop(&mut self) {
+        // SAFETY: nothing refers to the memory. The call cannot fail for a whole mapping.
+        unsafe { munmap(self.start, self.len) }.unwrap_or_default();
     }
 }
 

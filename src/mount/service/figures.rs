@@ -35,6 +35,7 @@ impl Status {
         let claims = client.claim_use();
         let written = client.write_back_use();
         let limit = (caches::MEMORY_LIMIT.to_owned(), client.cache_max().to_string());
+        let mode = (shared_superblock::WRITE_BACK.to_owned(), shared_superblock::yes(client.writes_back()));
         let notify = shared_superblock::notify_setting(self.fs.inotify().notified_dirs());
         let micros = |d: Duration| u64::try_from(d.as_micros()).unwrap_or(u64::MAX);
         let op = |op: &fuse::OpSnapshot| OpStatus {
@@ -58,7 +59,7 @@ impl Status {
             cluster_id: client.map().cluster.to_string(),
             root: self.root.clone(),
             shares: self.shares,
-            settings: self.settings.clone().into_iter().chain([limit]).chain(notify).collect(),
+            settings: self.settings.clone().into_iter().chain([limit, mode]).chain(notify).collect(),
             session: client.session_id().map_or(0, |s| s.0),
             uptime_s: self.since.elapsed().as_secs(),
             transport: stats.negotiated.map_or_else(String::new, |n| n.transport.name().to_owned()),

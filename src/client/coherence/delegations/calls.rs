@@ -63,7 +63,7 @@ impl Delegations {
             .delegation
             .as_mut()
             .filter(|delegation| delegation.is_usable() && delegation.session.id() == session.id())?;
-        if !state.log.has_room() {
+        if !state.log.has_room() || state.heuristics.has_stopped {
             return None;
         }
         let is_first = !state.log.ends_with_change();
@@ -287,6 +287,18 @@ impl Delegations {
             }
             deadline = Some(self.prolong(deadline)).filter(|later| *later > deadline)?;
         }
+    }
+
+    /// Logs no further change. Later updates still wait for those in the log.
+    pub(crate) fn stop(&self) {
+        let state = &mut *self.state.write();
+        state.heuristics.has_stopped = true;
+        state.end();
+        self.work.notify_one();
+    }
+
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.state.read().heuristics.has_stopped
     }
 
     /// Writes everything back and ends the delegation. If steps remain, the sender reports them as lost.

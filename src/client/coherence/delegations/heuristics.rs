@@ -98,6 +98,8 @@ pub(super) struct Heuristics {
     /// When this client last noticed that others change a directory between its own creates.
     shared: BTreeMap<InodeId, Instant>,
     paused_until: Option<Instant>,
+    /// True once the client has left the write-back mode for good.
+    pub(super) has_stopped: bool,
     unpacked_until: Option<Instant>,
 }
 
@@ -200,6 +202,7 @@ impl Heuristics {
     /// True if the inode is changed again and again, and the client may have a delegation.
     pub(super) fn is_busy(&self, inode: InodeId, now: Instant) -> bool {
         self.changes.get(&inode).is_some_and(|streak| streak.count > CHANGES_MIN)
+            && !self.has_stopped
             && self.paused_until.is_none_or(|until| until <= now)
     }
 
@@ -293,7 +296,7 @@ impl Heuristics {
     pub(super) fn may_take(&self, inode: InodeId, now: Instant) -> bool {
         let shared_until = self.shared.get(&inode).map(|at| *at + WORTH_RECALL.1);
         let until = self.paused_until.max(self.avoided_until(inode)).max(shared_until);
-        inode != ROOT_INODE && until.is_none_or(|until| until <= now)
+        inode != ROOT_INODE && !self.has_stopped && until.is_none_or(|until| until <= now)
     }
 
     pub(super) fn stop_packing(&mut self, now: Instant) {

@@ -27,9 +27,9 @@ use super::convert::flag;
 use super::convert::{advised_io_len, errno};
 use super::data::HOLE_UNIT;
 use super::dir_cookies::NextName;
-use super::dirs::goes_on_elsewhere;
 use super::entries::Entries;
 use super::kernel::{KernelCache, PinnedReads, ReadRequest};
+use super::nfs_servers::NfsServers;
 use super::space::Space;
 use super::timeouts::Timeouts;
 use super::{Common, caller, name};
@@ -63,6 +63,7 @@ pub(crate) struct Snapshots {
     /// True for `mount --snapshot`. Requests for live files read it without a lock.
     is_everything: AtomicBool,
     long_cookies: bool,
+    nfs_servers: Arc<NfsServers>,
     client: Client,
     kernel: Arc<KernelCache>,
     pinned_reads: Arc<PinnedReads>,
@@ -86,6 +87,7 @@ impl Snapshots {
             unlocked: Notify::default(),
             is_everything: AtomicBool::default(),
             long_cookies: common.options.long_cookies,
+            nfs_servers: common.nfs_servers.clone(),
             client: common.client.clone(),
             kernel: common.kernel.clone(),
             pinned_reads: pinned_reads.clone(),
@@ -254,7 +256,8 @@ impl Snapshots {
             }
             Op::Opendir { flags } => {
                 Box::pin(self.admit_open(acting, request, *flags)).await?;
-                let is_long = self.long_cookies || goes_on_elsewhere(&request.caller, *flags);
+                let is_long =
+                    self.long_cookies || self.nfs_servers.goes_on_elsewhere(request.caller.pid, *flags);
                 let handle = self.open(request.inode, !is_long).await?;
                 Answer::Open(Opened { handle, ..Opened::default() })
             }

@@ -156,6 +156,9 @@ impl Mount {
         while !gate.is_idle() {
             runtime::sleep(LOOK_PERIOD).await;
         }
+        if let Some(bolts) = &self.bolts {
+            bolts.rest().await;
+        }
         gate.set(Stage::Sealed);
         // A signal that comes just before the read is lost, so repeat it.
         while gate.wake_readers()? {
