@@ -40,6 +40,7 @@ mod logging;
 mod long_request;
 mod machine;
 mod manual;
+mod margin;
 mod mount;
 mod progress;
 mod quota;

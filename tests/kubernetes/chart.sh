@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# A real API server accepts the chart, and the program accepts the chart's configurations. No pod runs.
-# Runs in namespaces of its own. POHMELFS_BIN names the program.
+# A real API server accepts the chart, and the program accepts the chart's configurations. Then the real controller
+# upgrades running servers (upgrade.py). Runs in namespaces of its own. POHMELFS_BIN names the program.
+# usage: chart.sh [OLDER]      With the program of the last release, the upgrade begins at that release's chart.
 set -Eeuo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
 
 if [ $$ != 1 ]; then
-    if ! hash kube-apiserver kubectl helm etcd openssl; then
+    if ! hash kube-apiserver kube-controller-manager kubectl helm etcd openssl; then
         echo "conda-forge has them: kubernetes-server kubernetes-client kubernetes-helm etcd openssl" >&2
         exit 1
     fi
@@ -13,7 +14,13 @@ if [ $$ != 1 ]; then
     export POHMELFS_BIN
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
-    unshare --mount --net --pid --fork --kill-child --mount-proc "$0" "$work"
+    older=("$POHMELFS_BIN" "$root/packaging/helm/pohmelfs")
+    if [ $# != 0 ]; then
+        next_began=$(git -C "$root" log -1 --format=%H -G '^version:' -- packaging/helm/pohmelfs/Chart.yaml)
+        git -C "$root" archive "$next_began^" packaging/helm | tar -x -C "$work"
+        older=("$(realpath "$1")" "$work/packaging/helm/pohmelfs")
+    fi
+    unshare --mount --net --pid --fork --kill-child --mount-proc "$0" "$work" "${older[@]}"
     exit
 fi
 
@@ -29,6 +36,7 @@ echo 'test,test,test,system:masters' >tokens
 etcd --unsafe-no-fsync &>etcd.log &
 kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address 127.0.0.1 --advertise-address 127.0.0.1 \
     --endpoint-reconciler-type none --cert-dir . --token-auth-file tokens --allow-privileged \
+    --disable-admission-plugins ServiceAccount \
     --service-account-issuer test --service-account-key-file accounts.key \
     --service-account-signing-key-file accounts.key &>api.log &
 kubectl config set-cluster test --server https://127.0.0.1:6443 --insecure-skip-tls-verify
@@ -67,4 +75,9 @@ for role in meta data; do
     "$POHMELFS_BIN" "$role" --config "$role.toml" --set key_file=pohmelfs-keys/servers.key --check
 done
 kubectl create secret generic pohmelfs-keys --from-file=pohmelfs-keys/{servers,admin,nodes}.key
+
+echo "== upgrades of running servers"
+helm uninstall files
+kube-controller-manager --kubeconfig "$KUBECONFIG" --controllers statefulset --leader-elect=false --secure-port 0 &>controller.log &
+PYTHONPATH=$root/tests python3 -B "$root/tests/kubernetes/upgrade.py" "$2" "$3" "${chart[0]}"
 echo "all held"

@@ -6,6 +6,7 @@ mod followers;
 mod founding;
 mod grow;
 mod leases;
+mod margin;
 mod refusals;
 mod replace;
 mod transfer;

@@ -41,6 +41,18 @@ for host in "${hosts[@]}"; do
     on "$host" "pohmelfs init --hosts host1,host2,host3 --start --key /root/$host.key"
 done
 await is_healthy
+
+step "the package restarts no server while another machine is down"
+pid='systemctl show --value -p MainPID pohmelfs'
+before=$(on host1 "$pid")
+on host3 'systemctl stop pohmelfs'
+says host1 'dpkg -i pohmelfs_*.deb' 'NOT restarted'
+[ "$(on host1 "$pid")" = "$before" ]
+on host3 'systemctl start pohmelfs'
+await is_healthy
+on host1 'dpkg -i before/*.deb'
+await is_healthy
+
 writers=()
 for host in "${hosts[@]}"; do
     on "$host" 'pohmelfs mount /mnt'

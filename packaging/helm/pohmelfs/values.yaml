@@ -14,6 +14,9 @@ servers:
   meta: {count: 3, size: 20Gi, storageClass: "", resources: {}, nodeSelector: {}, tolerations: [], priorityClassName: ""}
   data: {count: 3, size: 100Gi, storageClass: "", resources: {}, nodeSelector: {}, tolerations: [], priorityClassName: ""}
 
+# The upgrade to this revision of the release restarts the servers even if the cluster cannot spare them.
+forceRevision: 0
+
 driver:
   name: csi.pohmelfs
   # The directory of the cluster that has the volumes.

@@ -14,6 +14,7 @@ mod policy;
 pub(super) mod site_view;
 pub(super) mod sites;
 mod upgrade;
+mod when_safe;
 mod workers;
 
 use std::process::ExitCode;
@@ -186,6 +187,14 @@ Examples:
   pohmelfs cluster maintenance host2 --for 2h
   pohmelfs cluster maintenance host2 --cancel")]
     Maintenance(hosts::MaintenanceArgs),
+    /// Run a command that restarts this machine's servers, as soon as their stop breaks nothing
+    #[command(after_help = "\
+Examples:
+  pohmelfs cluster when-safe -- systemctl restart pohmelfs
+
+Machines that do this at the same time take turns. A risk that the cluster cannot avoid, as with a single server, \
+holds nothing up. The exit code is that of the command, or 1 if it was not run.")]
+    WhenSafe(when_safe::WhenSafeArgs),
     /// Show or direct two sites, of which either may be lost
     Sites(sites::SitesArgs),
     /// Make another voter the leader
@@ -288,6 +297,7 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
         }
         Command::Retire(retire) => return retire.run(operator, args.json).await,
         Command::Maintenance(maintenance) => return maintenance.run(operator, args.json).await,
+        Command::WhenSafe(restart) => return Box::pin(restart.run(global, operator)).await,
         Command::Sites(sites) => return Box::pin(sites.run(global, operator, args.json)).await,
         Command::AcceptOlderState => return older_state::accept(global, args.json).await,
         Command::Upgrade => return upgrade::run(printer).await,

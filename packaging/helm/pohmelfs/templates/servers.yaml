@@ -3,9 +3,14 @@
 {{- range $role, $servers := .Values.servers }}
 {{- $name := printf "%s-%s" $.Release.Name $role }}
 {{- $labels := include "pohmelfs.labels" (list $ $role) }}
-{{- $running := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" $.Release.Namespace $name) | int }}
+{{- $installed := lookup "apps/v1" "StatefulSet" $.Release.Namespace $name }}
+{{- $running := dig "spec" "replicas" 0 $installed | int }}
 {{- if and (eq $role "meta") $running (ne $running (int $servers.count)) }}{{ fail "servers.meta.count cannot change" }}{{ end }}
 {{- if lt (int $servers.count) (max 1 $running) }}{{ fail "too few data servers: drain and remove the last one first, as docs/reference/kubernetes.md says" }}{{ end }}
+{{- $pod := include "pohmelfs.server" (list $ $role) }}
+{{- if ne (sha256sum $pod) (dig "metadata" "annotations" "pohmelfs/pod-checksum" "" $installed) }}
+{{- include "pohmelfs.requireMargin" (list $ $name $running) }}
+{{- end }}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -64,41 +69,15 @@ spec:
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {name: {{ $name }}, labels: {{ $labels }}}
+metadata: {name: {{ $name }}, labels: {{ $labels }}, annotations: {pohmelfs/pod-checksum: {{ sha256sum $pod | quote }}}}
 spec:
   serviceName: {{ $name }}
   replicas: {{ $servers.count }}
+  # No metadata server is ready before a majority runs, so none can wait for the one before it.
   podManagementPolicy: Parallel
-  # Time for a server to catch up before an upgrade stops the next one.
-  minReadySeconds: 30
   selector: {matchLabels: {{ $labels }}}
   template:
-    metadata: {labels: {{ $labels }}}
-    spec:
-      {{- include "pohmelfs.pod" $ | nindent 6 }}
-      automountServiceAccountToken: false
-      {{- include "pohmelfs.scheduling" $servers | nindent 6 }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {{ $labels }}}}
-      securityContext: {runAsUser: 7000, runAsGroup: 7000, fsGroup: 7000, fsGroupChangePolicy: OnRootMismatch}
-      containers:
-        - name: {{ $role }}
-          image: {{ include "pohmelfs.image" $ }}
-          args: [{{ $role }}, "--config=/config/$(POD).toml"]
-          env: [{name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]
-          ports: [{name: pohmelfs, containerPort: 7000}, {name: http, containerPort: 8000}]
-          readinessProbe: {exec: {command: [/pohmelfs, health, "127.0.0.1:8000"]}, timeoutSeconds: 5}
-          resources: {{ toJson $servers.resources }}
-          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
-          volumeMounts:
-            - {name: data, mountPath: /data}
-            - {name: config, mountPath: /config}
-            - {name: key, mountPath: /keys}
-      volumes:
-        - {name: config, configMap: {name: {{ $name }}}}
-        - {{ include "pohmelfs.key" (list $ "servers") }}
+    {{- $pod | nindent 4 }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
