@@ -24,7 +24,7 @@ mod tiers;
 mod topology;
 
 pub use choose::{Choice, Demand, choose, choose_by_load};
-pub use exposure::{Exposure, exposure};
+pub use exposure::{Exposure, exposure, lasting_exposure};
 pub use facts::{Facts, Size, Space, domain_count};
 pub use form::form_groups;
 pub use moves::{Plan, call_back, newcomers, plan, thin_out};

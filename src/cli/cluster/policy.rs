@@ -13,10 +13,10 @@ use super::super::connect::connect;
 use super::super::text::{self, print};
 use super::super::{Failure, Global};
 use super::operator::Operator;
-use super::workers::tell;
+use super::workers::{refuse, tell};
 use crate::client::{Client, ClientOptions};
 use crate::config::units;
-use crate::placement::{Exposure, exposure};
+use crate::placement::{Exposure, exposure, lasting_exposure};
 use crate::types::pending::PackingStatus;
 use crate::types::{
     CodingTime, Cred, Erasure, FileKind, FilesOrder, InodeId, Layout, Policy, PolicyOf, ROOT_INODE,
@@ -72,6 +72,9 @@ Examples:
         path: PathBuf,
         #[command(flatten)]
         values: Values,
+        /// Accept an erasure code that does not survive the loss of one failure domain
+        #[arg(long, requires = "erasure")]
+        force: bool,
     },
     /// Let a directory inherit values again: those that the flags name, or all if no flag is given
     #[command(after_help = "\
@@ -226,6 +229,13 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
     let before = old.effective().policy.layout(client.map().layout);
     if let Some(new) = new {
         let operator = &mut Operator::of(global)?;
+        if let PolicyCommand::Set { values, force: false, .. } = args.command
+            && let Some(Erasure::On { class, .. }) = values.erasure
+            && old.effective().policy.coding().is_none_or(|(had, _)| had != class)
+            && let Some(reason) = refusal_of_code(operator, class).await?
+        {
+            return refuse(&reason, args.json);
+        }
         let mut ordered = change_all(operator, attr.inode, client.map().layout, old, new).await?;
         let mut effect = effect(new.or(old.inherited));
         if let (Some(age), Ordered::Done | Ordered::Already) = (pack_after, &ordered) {
@@ -255,6 +265,19 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
         warn_of_locks(&client.with_cred(Cred::root()), attr.inode).await?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Why the running servers cannot keep the shards of a code so that any one failure domain may be lost.
+async fn refusal_of_code(operator: &mut Operator, class: StorageClass) -> Result<Option<String>, Failure> {
+    let status = operator.look().await?;
+    // With sites, the leader has a stricter rule, which nothing forces.
+    if status.sites.is_some() {
+        return Ok(None);
+    }
+    let keepers =
+        status.data.iter().filter(|server| server.state.takes_blocks() && server.tier == Tier::Standard);
+    let exposure = lasting_exposure(keepers.map(|server| &server.domain[..]), class);
+    Ok(exposure.map(|Exposure { what, hint }| format!("{what}: {hint}. --force accepts that")))
 }
 
 /// True if cold files survive fewer lost servers than they did with their replicas.

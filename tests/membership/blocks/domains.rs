@@ -1,5 +1,5 @@
-//! A code that does not survive the loss of a failure domain gets a warning, and a note in the status
-//! until there are enough domains.
+//! A code that does not survive the loss of a failure domain is refused. If it is forced, it gets a warning,
+//! and a note in the status until there are enough domains.
 
 use pohmelfs_base::wire::status::Health;
 use pohmelfs_kit::{Cluster, Shape, until};
@@ -26,7 +26,8 @@ async fn a_code_that_depends_on_one_domain_is_reported_until_its_shards_are_spre
     cluster.start_all();
     cluster.ready().await;
     cluster.at_newest_level().await;
-    for line in ["policy set --erasure 2+1 --json", "policy set --cold-after 0", "policy get"] {
+    assert!(run(&cluster, "policy set --erasure 2+1").unwrap_err().contains("--force"));
+    for line in ["policy set --erasure 2+1 --force --json", "policy set --cold-after 0", "policy get"] {
         let said = run(&cluster, line).unwrap();
         assert!(said.contains(EXPOSED), "{line}: {said}");
     }
