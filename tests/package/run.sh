@@ -98,6 +98,7 @@ for host in host1 host2 host3; do on "$host" 'apt install ./pohmelfs_*.deb'; don
 on host1 'cd; pohmelfs keys init --hosts host1,host2,host3'
 for host in host1 host2 host3; do cp "$work/host1/root/pohmelfs-keys/$host.key" "$work/$host/root/"; done
 fails host2 "${init% --key*}"
+says host2 "cd; mkdir /unmounted; ${init/HOST/host2} --data-dirs /unmounted" 'mount its disk'
 for command in "$init" 'pohmelfs mount /mnt'; do
     for host in host1 host2 host3; do on "$host" "cd; ${command/HOST/$host}"; done
 done

@@ -79,12 +79,26 @@ pub(super) fn objection(directory: &Path, server: &DataConfig, may_share: bool) 
         )),
         Some(_) => None,
         None if may_share || parent == Path::new(STATE_DIRECTORY) => None,
-        // The mount point of a disk that is not mounted is a directory of the root filesystem.
-        None => share_filesystem(place, Path::new("/")).then(|| {
-            format!(
-                "{} is a part of the root filesystem: mount its disk, or repeat the command with --shared",
-                place.display()
-            )
-        }),
+        None => doubt_of_mount(place),
     }
+}
+
+/// Refuses an empty directory of the root filesystem as a disk of a new cluster. One with contents may be
+/// that of a repeated command.
+pub(super) fn require_mounted(disk: &Path) -> Result<(), Failure> {
+    let is_empty = disk.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+    match doubt_of_mount(disk) {
+        Some(doubt) if is_empty => Err(Failure::usage(doubt)),
+        _ => Ok(()),
+    }
+}
+
+/// The mount point of a disk that is not mounted is a directory of the root filesystem.
+fn doubt_of_mount(place: &Path) -> Option<String> {
+    share_filesystem(place, Path::new("/")).then(|| {
+        let place = place.display();
+        format!(
+            "{place} is a part of the root filesystem: mount its disk, or repeat the command with --shared"
+        )
+    })
 }

@@ -178,17 +178,8 @@ async fn found(global: &Global, args: &InitArgs, mut plan: Plan) -> Result<ExitC
         {
             disks::require_default_chosen(data, None, disks::ONLY_FAST)?;
         }
-        // Released command lines name directories on the root filesystem without --shared.
         if !args.shared && own.data.is_some() {
-            for disk in args.data_dirs.iter().chain(&args.fast_dirs) {
-                if disks::share_filesystem(disk, Path::new("/")) {
-                    text::note(&format!(
-                        "{} is a part of the root filesystem. If that is not meant, mount a disk elsewhere, and \
-                     move to it with `pohmelfs disk replace`\n",
-                        disk.display()
-                    ));
-                }
-            }
+            args.data_dirs.iter().chain(&args.fast_dirs).try_for_each(|disk| disks::require_mounted(disk))?;
         }
         let states =
             systemd::start(&args.draft(Path::new(MACHINE_FILE), &own, &founding)?, key, true).await?;
