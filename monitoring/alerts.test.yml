@@ -185,7 +185,8 @@ tests:
       - {series: 'pohmelfs_quota_fill_ratio{job="pohmelfs", kind="user", id="7"}', values: 0.5+0x20 0.95+0x20}
       - {series: 'pohmelfs_trash_given_up_total{job="pohmelfs"}', values: 3+0x20 9+0x20}
       - {series: 'pohmelfs_snapshot_schedule_late_seconds{job="pohmelfs"}', values: 0+0x20 60+60x20}
-      - {series: 'pohmelfs_backup_timestamp_seconds{job="pohmelfs", inode="2"}', values: -128000+0x40}
+      - {series: 'pohmelfs_backup_target_timestamp_seconds{job="pohmelfs", inode="2", target="a"}', values: -128000+0x40}
+      - {series: 'pohmelfs_backup_target_timestamp_seconds{job="pohmelfs", inode="2", target="b"}', values: 0+60x40}
     promql_expr_test:
       - expr: count(ALERTS{alertname=~"PohmelfsQuotaNearlyFull|PohmelfsTrashGaveWay|PohmelfsScheduleLate|PohmelfsBackupLate"})
         eval_time: 20m

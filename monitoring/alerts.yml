@@ -189,12 +189,12 @@ groups:
           description: "The log of the leader says why."
           runbook: "/usr/share/doc/pohmelfs/docs/guide/troubleshooting/symptoms.md#a-backup-or-snapshot-is-late"
       - alert: PohmelfsBackupLate
-        expr: time() - max by (job, inode) (pohmelfs_backup_timestamp_seconds) > 36 * 3600
+        expr: time() - max by (job, inode, target) (pohmelfs_backup_target_timestamp_seconds) > 36 * 3600
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The newest backup of directory {{ $labels.inode }} is older than 36 hours."
-          description: "Look at the job that runs `pohmelfs backup` or `send`. After a single copy, remove its snapshot."
+          summary: "Directory {{ $labels.inode }} has had no complete backup for 36 hours{{ with $labels.target }} on the target {{ . }}{{ end }}."
+          description: "Look at the job that runs `pohmelfs backup` or `send`. If it has ended for good, remove its snapshots."
           runbook: "/usr/share/doc/pohmelfs/docs/guide/troubleshooting/symptoms.md#a-backup-or-snapshot-is-late"
       - alert: PohmelfsSitesHalted
         expr: max by (job) (pohmelfs_cluster_sites_state{state="halted"}) == 1

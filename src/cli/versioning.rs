@@ -2,7 +2,7 @@
 //!
 //! Not here: enabling versioning and setting locks, which clients of S3 do.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
@@ -14,6 +14,7 @@ use super::connect::connect;
 use super::{Failure, Global, text};
 use crate::client::{Client, ClientOptions};
 use crate::types::object_versions::{LockMode, LockRules, VersionedBucket, VersionsUpdate};
+use crate::types::snapshots::Snapshot;
 use crate::types::{Cred, ROOT_INODE};
 
 #[derive(Clone, Debug, Args)]
@@ -45,6 +46,13 @@ enum Command {
     /// Make a bucket without history and locks ordinary again
     #[command(after_help = "Examples:\n  pohmelfs versioning end /backups/old")]
     End(Dir),
+    /// Bring back the versions and locks that a received copy keeps as files
+    #[command(after_help = "\
+Examples:
+  pohmelfs versioning restore /restored
+
+The buckets at and below the directory then take no further stream.")]
+    Restore(Dir),
     /// Give a bucket and all its versions to another user
     #[command(after_help = "Examples:\n  pohmelfs versioning chown 1000:1000 /backups/vault")]
     Chown(ChownArgs),
@@ -99,6 +107,14 @@ async fn dispatch(client: &Client, command: &Command) -> Result<Report, Failure>
     let (Dir { dir }, allows) = match command {
         Command::List => return list(client).await,
         Command::WriteOff(args) => return Box::pin(write_off::run(client, args)).await,
+        Command::Restore(Dir { dir }) => {
+            let paths = Box::pin(restore(client, dir, None)).await?;
+            let lines =
+                String::from_iter(paths.iter().map(|path| format!("{path} has its versions again.\n")));
+            let words =
+                if paths.is_empty() { "No bucket there has versions as files.".into() } else { lines };
+            return Ok((words, json!({ "buckets": paths })));
+        }
         Command::Chown(args) => return Box::pin(bucket_rights::chown(client, args)).await,
         Command::Chmod(args) => return Box::pin(bucket_rights::chmod(client, args)).await,
         Command::Limit { period } => {
@@ -124,6 +140,31 @@ async fn dispatch(client: &Client, command: &Command) -> Result<Report, Failure>
         None => format!("{path} is an ordinary directory."),
     };
     Ok((words, json!({ "path": path })))
+}
+
+/// Restores the histories at and below `top`, or `only` those of a received snapshot. Returns the paths of
+/// their buckets. A bucket that fails holds up no other.
+pub(super) async fn restore(
+    client: &Client,
+    top: &Path,
+    only: Option<&Snapshot>,
+) -> Result<Vec<String>, Failure> {
+    let mut restored = Vec::new();
+    let mut failures = Vec::new();
+    for bucket in client.shelved_buckets(top, only).await? {
+        let path = text::shown(bucket.path.as_os_str().as_encoded_bytes());
+        match client.unshelve(&bucket).await {
+            Ok(()) => restored.push(path),
+            Err(error) => failures.push(format!("{path}: {error}")),
+        }
+    }
+    match &failures[..] {
+        [] => Ok(restored),
+        [only] => Err(Failure::new(only)),
+        [first, others @ ..] => {
+            Err(Failure::new(format!("{first}; {} more buckets have failed", others.len())))
+        }
+    }
 }
 
 async fn limit(client: &Client, days: Option<u32>, buckets: &[VersionedBucket]) -> Result<Report, Failure> {

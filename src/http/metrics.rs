@@ -88,6 +88,9 @@ pub(super) fn render_holdings(holdings: &Holdings) -> String {
     for (inode, at) in &holdings.backups {
         out.value(metric::BACKUP_TIME, &[("inode", &inode.to_string())], at);
     }
+    for (inode, target, at) in &holdings.backup_targets {
+        out.value(metric::BACKUP_TARGET_TIME, &[("inode", &inode.to_string()), ("target", target)], at);
+    }
     out.text.into_text()
 }
 

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use pohmelfs_base::types::Timestamp;
+use pohmelfs_base::types::backup_targets::last_backups;
 use pohmelfs_base::types::snapshots::Snapshot;
 use pohmelfs_client::Client;
 use pohmelfs_client::backup::{IfChanged, Position, Progress, Unpacker};
@@ -150,7 +151,7 @@ async fn unreadable_files_and_bad_targets_are_named_and_stop_no_later_night() {
         let origin = ((u128::from(at) << 64) | lower, Timestamp(at.into()));
         client.create_snapshot_of(dir, &at.to_string(), Some(origin)).await.unwrap();
         let all = Vec::from_iter(client.snapshots("/watched").await.unwrap().into_iter().rev());
-        assert_eq!(Snapshot::last_backups(&all)[&dir], Timestamp(last));
+        assert_eq!(last_backups(&all, &[].into())[&(dir, None)], Timestamp(last));
     }
     std::fs::set_permissions(cluster.root(), PermissionsExt::from_mode(0o755)).unwrap();
     let mut script = Command::new("bash");

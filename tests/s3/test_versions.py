@@ -138,19 +138,23 @@ class Versions(VersionsCase):
         until("the lone marker", lambda: not bucket.state("lost"))
         self.assertEqual(bucket.state(), kept)
 
-    def test_clones_and_streams_say_that_they_lack_the_history(self) -> None:
+    def test_a_restored_backup_has_the_history_and_a_clone_says_that_it_lacks_it(self) -> None:
         bucket, snapshot = self.versioned(), f"{self.top}@copied"
         for body in [b"old", b"new"]:
             bucket.put("a", body)
         run("snapshot", "create", self.top, "copied")
-        for words in [
-            ["fs", "clone", snapshot, f"{self.top}-clone"],
-            ["send", snapshot, "--to", f"{world().dir}{self.top}"],
-        ]:
-            said = subprocess.check_output([PROGRAM, *words], stderr=subprocess.STDOUT, text=True)
-            self.assertIn("current version", said)
+        words = [PROGRAM, "fs", "clone", snapshot, f"{self.top}-clone"]
+        self.assertIn("current version", subprocess.check_output(words, stderr=subprocess.STDOUT, text=True))
         self.assertEqual(run("fs", "cat", f"{self.top}-clone/versioned/a"), "new")
         run("fs", "rm", "-r", f"{self.top}-clone")
+
+        disk = world().dir / f"{self.top[1:]}-disk"
+        for body in [b"newer", b"newest"]:
+            bucket.put("a", body)
+            run("backup", f"{self.top}/versioned", "--to", str(disk))
+        run("backup", f"{self.top}/versioned", "--to", str(disk), "--compare")
+        run("receive", f"{self.top}/restored", *map(str, sorted(disk.glob("*.stream"))))
+        self.assertEqual(Bucket(self.s3, "restored").state(), bucket.state())
 
     def test_racing_writers_of_one_key_lose_no_version(self) -> None:
         bucket = self.versioned()

@@ -3,10 +3,12 @@
 use super::{Sample, check, covers, of};
 use crate::types::object_versions::*;
 use crate::types::objects::{Body, Clearing, Expect, Note, Put, Source, Trail};
+use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::seals::{Obstacle, SealInfo, SealProgress, SealUpdate};
+use crate::types::shelves::*;
 use crate::types::{
-    Epoch, InodeId, KeySerial, Name, Query, RemoveXattr, SessionId, SetXattr, Timestamp, Unlink, Update,
-    UpdateReply, XattrMode,
+    Epoch, InodeId, KeySerial, Name, NamedInode, Query, RemoveXattr, SessionId, SetXattr, Timestamp, Unlink,
+    Update, UpdateReply, XattrMode,
 };
 
 const SOURCE: &str = "src/base/types/object_versions.rs";
@@ -59,6 +61,7 @@ fn all_updates() -> Vec<VersionsUpdate> {
     let lock = |change| VersionsUpdate::Lock { key: key(), version: Some(VersionId::Null), change, now };
     let xattr = SetXattr { inode: DIR, name: "n".into(), value: "v".into(), mode: XattrMode::Any };
     let default = DefaultRetention { mode: LockMode::Compliance, period: Period::Years(2) };
+    let import = Import { bucket: DIR, name: unlink.clone(), now };
     let delete = Delete { key: key(), version: Some(ID), expect, bypass: bypass(), now, seen };
     vec![
         VersionsUpdate::Put(PutVersion { key: key(), put, sources, lock: LOCK, now }),
@@ -77,6 +80,7 @@ fn all_updates() -> Vec<VersionsUpdate> {
         VersionsUpdate::WriteOff(delete),
         VersionsUpdate::StrengthenLock(DIR, Some(default)),
         VersionsUpdate::Amend(Amendment::Owner { inode: DIR, uid: 5, gid: Some(6) }),
+        VersionsUpdate::Import(import),
     ]
 }
 
@@ -160,6 +164,49 @@ fn golden_object_versions() {
         covers(name, SOURCE, &all);
     }
     check("object_versions", all);
+}
+
+#[test]
+fn golden_shelves() {
+    let label = VersionLabel {
+        key: "k".into(),
+        number: 400,
+        is_null: false,
+        is_marker: true,
+        date: Timestamp(7),
+        replaced: Some(Timestamp(8)),
+        lock: LOCK,
+    };
+    let cursor = || Some("c".into());
+    let queries = [
+        HistoryQuery::Buckets(DIR),
+        HistoryQuery::Page(DIR, "c".into()),
+        HistoryQuery::Versions(vec![DIR]),
+        HistoryQuery::Touched { newer: 3, after: cursor() },
+    ];
+    let seen = NamedInode { attr: super::samples::found().attr, bare: true, open: false };
+    let answers = [
+        HistoryAnswer::Buckets(
+            vec![PastBucket { dir: DIR, path: vec![name()], versioning: VERSIONING }],
+            Some(DIR),
+        ),
+        HistoryAnswer::Page(vec![seen], cursor()),
+        HistoryAnswer::Versions(vec![None, Some(PastVersion { bucket: DIR, label: label.clone() })]),
+        HistoryAnswer::Touched(vec![DIR], cursor()),
+    ];
+    let all = [
+        of("PastQuery", [PastQuery::History { number: 2, top: Some(DIR), query: queries[0].clone() }]),
+        of("PastAnswer", [PastAnswer::History(answers[3].clone())]),
+        of("HistoryQuery", queries),
+        of("HistoryAnswer", answers),
+        of("VersionLabel", [label]),
+        of("ShelfLabel", [ShelfLabel { copy: 5, versioning: VERSIONING }]),
+    ]
+    .concat();
+    for name in ["HistoryQuery", "HistoryAnswer"] {
+        covers(name, "src/base/types/shelves.rs", &all);
+    }
+    check("shelves", all);
 }
 
 #[test]

@@ -108,6 +108,8 @@ impl Level {
     pub const CONFINED_PRIVILEGES: Self = Self(9);
     /// From this level on, the revocation list has access keys too.
     pub const REVOKED_ACCESS_KEYS: Self = Self(9);
+    /// From this level on, snapshots keep the histories of buckets, and a copy of one can be restored.
+    pub const SHELVES: Self = Self(9);
     /// The oldest level at which a cluster serves clients. Below it, a cluster only migrates.
     pub const SERVED: Self = Self(8);
     /// The newest level that this program knows.

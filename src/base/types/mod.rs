@@ -7,6 +7,7 @@
 mod address;
 mod attr;
 pub mod audit;
+pub mod backup_targets;
 mod block;
 pub mod calendar;
 mod capacity;
@@ -44,6 +45,7 @@ mod resend;
 pub mod seals;
 pub mod sessions;
 mod shard;
+pub mod shelves;
 pub mod sites;
 pub mod snapshots;
 pub mod sorter;

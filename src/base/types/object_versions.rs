@@ -278,6 +278,16 @@ impl SeenPath {
     }
 }
 
+/// Makes a version of a labelled file, or clears a shelf (`shelves`).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Import {
+    pub bucket: InodeId,
+    /// The name of the file, the directory or the shelf.
+    pub name: Unlink,
+    /// The sender's clock.
+    pub now: Timestamp,
+}
+
 /// A change in a sealed bucket that destroys no version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Amendment {
@@ -336,6 +346,8 @@ pub enum VersionsUpdate {
     WriteOff(Delete),
     /// As `ConfigureLock`, but the refusal is `WeakerDefault` unless the new default covers the old one.
     StrengthenLock(InodeId, Option<DefaultRetention>),
+    /// The outcome is `Put` for a new version, and otherwise `Done`.
+    Import(Import),
 }
 
 /// What a [`VersionsUpdate`] has done. New variants go to the end.

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::mirrors::{MirrorEnd, Unstored};
 use super::objects::Notes;
+use super::shelves::{HistoryAnswer, HistoryQuery};
 use super::snapshots::{Schedule, Snapshot, Touches, Which};
 use super::{InodeId, Name, Query, QueryReply};
 
@@ -32,6 +33,8 @@ pub enum PastQuery {
     Mirrors(Option<InodeId>),
     /// Who may have changes in a directory that are not stored. Only for root.
     Unstored(InodeId),
+    /// A question about the histories in a snapshot, or in its part below `top`.
+    History { number: u32, top: Option<InodeId>, query: HistoryQuery },
 }
 
 impl PastQuery {
@@ -57,4 +60,5 @@ pub enum PastAnswer {
     Removed(Vec<(InodeId, Vec<Name>)>, Option<InodeId>),
     Mirrors(Vec<MirrorEnd>),
     Unstored(Unstored),
+    History(HistoryAnswer),
 }

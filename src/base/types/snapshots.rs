@@ -15,7 +15,7 @@ use super::{BlockRef, InodeId, Name, SessionId, SwapPiece, Timestamp, copies};
 pub struct Snapshot {
     /// Counts the snapshots of the cluster, from 1. Numbers may repeat only after a restore from a dump.
     pub number: u32,
-    /// Drawn at random. A received snapshot has the id of its source.
+    /// Drawn at random. A received snapshot has the id of its source, unless it lacks files or has shelves.
     pub id: u128,
     /// The directory. A snapshot follows it through renames, and outlives it.
     pub dir: InodeId,
@@ -79,24 +79,6 @@ impl Snapshot {
     pub fn is_restored(&self, mark: &[u8]) -> bool {
         let restored = <[u8; 4]>::try_from(mark).map(u32::from_be_bytes);
         self.is_received() && restored.is_ok_and(|restored| self.number <= restored)
-    }
-
-    /// The time of each directory's last backup, from snapshots with the newest first. Where streams arrive,
-    /// only they count: a copy that is sent on must not hide that they have stopped. Incomplete copies do
-    /// not count; a directory that has no others has the time 0. The caller leaves restored snapshots out.
-    #[must_use]
-    pub fn last_backups(newest_first: &[Self]) -> BTreeMap<InodeId, Timestamp> {
-        let oldest_first = || newest_first.iter().rev();
-        let all = oldest_first().filter(|one| one.is_backup);
-        let received = oldest_first().filter(|one| one.is_received());
-        let mut last = BTreeMap::new();
-        for one in all.chain(received) {
-            let time = last.entry(one.dir).or_default();
-            if one.id != Self::incomplete_id(one.id) {
-                *time = one.taken;
-            }
-        }
-        last
     }
 
     /// What is wrong with `name` as the name of a snapshot, if anything.

@@ -413,8 +413,12 @@ const fn of_versions(update: &VersionsUpdate) -> Description<'_> {
         VersionsUpdate::ConfigureLock(dir, _) | VersionsUpdate::StrengthenLock(dir, _) => {
             (Stays, WholeWrite, reads(*dir, Use::Checked), Plain(0))
         }
+        VersionsUpdate::Import(import) => {
+            (Stays, WholeWrite, Reach { makes: true, ..removes(&import.name) }, Plain(0))
+        }
     };
-    Description { level: Level::SERVED, space, need, delivery: Delivery::Sent, reach, payload }
+    let level = if matches!(update, VersionsUpdate::Import(_)) { Level::SHELVES } else { Level::SERVED };
+    Description { level, space, need, delivery: Delivery::Sent, reach, payload }
 }
 
 const NOTHING: Reach<'static> =

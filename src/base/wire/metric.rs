@@ -127,7 +127,8 @@ metrics! {
     DELETE_MARKERS = "pohmelfs_delete_markers", Gauge, "Delete markers in S3 buckets.";
     SNAPSHOTS = "pohmelfs_snapshots", Gauge, "Snapshots of directories.";
     SCHEDULE_LATE = "pohmelfs_snapshot_schedule_late_seconds", Gauge, "For how long the most overdue scheduled snapshot has been due.";
-    BACKUP_TIME = "pohmelfs_backup_timestamp_seconds", Gauge, "Time of a directory's newest snapshot that was sent or received; label: inode.";
+    BACKUP_TIME = "pohmelfs_backup_timestamp_seconds", Gauge, "Time of the last complete backup to a directory's most overdue target; label: inode.";
+    BACKUP_TARGET_TIME = "pohmelfs_backup_target_timestamp_seconds", Gauge, "The same for each target, or 0; labels: inode, target (the tag in the names of its snapshots).";
     MIRROR_LAG = "pohmelfs_mirror_lag_seconds", Gauge, "Seconds of changes that the target of a mirror may lack; label: inode.";
     MIRROR_LAG_LIMIT = "pohmelfs_mirror_lag_limit_seconds", Gauge, "The lag beyond which a mirror is late; label: inode.";
     MIRROR_ROLE = "pohmelfs_mirror_role", Gauge, "Always 1; labels: inode, role (source, leaving, handed-over, target, promoting).";

@@ -29,6 +29,7 @@ use crate::types::limits::LimitedKey;
 use crate::types::machines::MachineRequest;
 use crate::types::object_versions::VersionsQuery;
 use crate::types::order_text::{self as update_text, list, quoted};
+use crate::types::past::PastQuery;
 use crate::types::sites::SiteOrder;
 use crate::types::{Access, Claim, FilesOrder, Level, Query, RestoreStep, SessionId, Unreferenced, Update};
 
@@ -127,6 +128,9 @@ impl MetaRequest {
             Self::Policy(_) | Self::TieredPolicy(_) => plain(Read, Any, RefusesData, Nobody),
             Self::Space { query, .. } if query.uses().is_some() => plain(Read, Any, RefusesData, Nobody),
             Self::Space { .. } => plain(WholeRead, Any, RefusesData, Nobody),
+            Self::Past { query: PastQuery::History { .. }, .. } => {
+                RequestRow { level: Level::SHELVES, ..plain(Read, Any, Refuses, Nobody) }
+            }
             Self::Past { .. } => plain(Read, Any, Refuses, Nobody),
             Self::Flush(_) | Self::FlushBelow(..) => plain(Write, Leader, RefusesData, Nobody),
             Self::Feed(_) | Self::FeedOfUsers(_) => plain(Read, Any, Refuses, Nobody),

@@ -38,7 +38,7 @@ pub(in super::super) fn doubt(snapshot: &Snapshot) -> Option<String> {
         .then(|| format!("may lack the last writes of mounts that are silent or cannot store them: {mounts}"))
 }
 
-/// Warns if the directory at `path` has histories of S3 objects, which no copy carries.
+/// Warns if the directory at `path` has histories of S3 objects, which a clone or a mirror does not carry.
 pub(super) async fn warn_of_versions(client: &Client, dir: InodeId, path: &Path) -> Result<(), ClientError> {
     let found = client.uncopied_histories(dir).await?;
     if let Some(subject) = keepers_of_versions(&found, path) {
@@ -59,6 +59,17 @@ fn keepers_of_versions(found: &VersionedBuckets, top: &Path) -> Option<String> {
         [only] => Some(format!("{} keeps", shown(&only.path))),
         all @ [first, ..] => Some(format!("{} buckets, such as {}, keep", all.len(), shown(&first.path))),
     }
+}
+
+/// Warns if a stream has left out the history of a bucket. Returns whether it has.
+pub(super) fn warn_of_lost_versions(progress: &Progress) -> bool {
+    if progress.lacks_versions() {
+        text::complain(
+            "the copy has only the current versions of S3 objects, and no locks. For all of them, copy the whole \
+             bucket as root or its owner, from a snapshot that was taken after `pohmelfs cluster upgrade`",
+        );
+    }
+    progress.lacks_versions()
 }
 
 /// The exit code for a copy. Warns if the copy lacks files.

@@ -10,11 +10,15 @@ use tokio::fs::File;
 
 use super::super::connect::connect;
 use super::super::interrupt::unless_interrupted;
-use super::super::{Failure, Global, text};
+use super::super::{Failure, Global, text, versioning};
 use super::common::{INCOMPLETE, outcome, print_summary, showing};
 use crate::client::backup::{self, Damage, IfChanged, Progress, Unpacker};
 use crate::client::{Client, ClientOptions};
-use crate::types::snapshots::Which;
+use crate::types::backup_targets::tag_of;
+use crate::types::snapshots::{Snapshot, Which};
+
+const INTO_BUCKET: &str =
+    "; receive all streams into a new directory, or finish a restore with `pohmelfs versioning restore`";
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -33,6 +37,10 @@ pub(in super::super) struct ReceiveArgs {
     /// If the target has changed since the base, roll it back first. A new snapshot keeps those changes
     #[arg(long, group = "mode")]
     force: bool,
+    /// Keep the versions and locks of S3 buckets as files, also those of a backup, so that more streams can
+    /// follow, or the copy can be removed
+    #[arg(long, conflicts_with_all = ["verify", "unpack", "token", "abort"])]
+    versions_as_files: bool,
     /// Only check these streams, and that none is missing between them; needs no cluster
     #[arg(long, group = "mode", value_name = "FILE", num_args = 0.., conflicts_with = "target")]
     verify: Option<Vec<PathBuf>>,
@@ -81,22 +89,54 @@ async fn receive(
     } else {
         let if_changed = if args.force { IfChanged::RollBack } else { IfChanged::Refuse };
         let mut newest = None;
+        let mut last = Progress::default();
         // The last stream that has arrived is given again, which checks that the target is unchanged.
         let passed = arrived_count(client, files, target).await.saturating_sub(1);
         for file in &files[passed..] {
             let mut input = open(file).await?;
             let progress = Progress::default();
             let work = Box::pin(client.receive_snapshot(&mut input, target, if_changed, &progress));
-            let name = &newest.insert(showing(&progress, work).await.map_err(|e| about(file, e))?).name;
+            let received = showing(&progress, work).await.map_err(|error| {
+                let advice = if error.is_sealed() && !error.is_sealed_by_mirror() { INTO_BUCKET } else { "" };
+                about(file, format!("{error}{advice}"))
+            })?;
+            let name = &newest.insert(received).name;
+            last = progress.clone();
             print_summary(
                 args.json.then(|| json!({ "snapshot": name })),
                 &format!("received {name}"),
                 &progress,
             )?;
         }
-        return Ok(newest.map_or(ExitCode::SUCCESS, |copy| outcome(&(&copy).into())));
+        let Some(copy) = newest else { return Ok(ExitCode::SUCCESS) };
+        let code = outcome(&(&copy).into());
+        // A stream that had arrived before has shown no step.
+        let may_have_shelves = last.has_shelves() || last.totals().inodes == 0;
+        // A backup is received to be restored. After other streams, more may follow, which a bucket refuses.
+        if may_have_shelves && tag_of(&copy.name).is_some() && !args.versions_as_files {
+            return Ok(if restore_versions(client, target, &copy).await { code } else { INCOMPLETE.into() });
+        }
+        if last.has_shelves() {
+            text::complain(&format!("the versions of S3 objects are kept as files: {}", way_back(target)));
+        }
+        return Ok(code);
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Brings back the versions and locks of a backup's buckets. False, with the reason, if some stay files.
+async fn restore_versions(client: &Client, target: &Path, copy: &Snapshot) -> bool {
+    let Err(why) = Box::pin(versioning::restore(client, target, Some(copy))).await else { return true };
+    text::complain(&why.message);
+    text::complain(&format!(
+        "all files are there, but versions of S3 objects stay files: {}",
+        way_back(target)
+    ));
+    false
+}
+
+fn way_back(target: &Path) -> String {
+    format!("with an admin's key, `pohmelfs versioning restore {}` brings them back", target.display())
 }
 
 /// How many of the first streams an earlier command has received. The receive itself reports errors.

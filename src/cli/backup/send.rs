@@ -13,7 +13,7 @@ use serde_json::json;
 use super::super::connect::{RateLimit, connect};
 use super::super::snapshot_path::SnapshotPath;
 use super::super::{Failure, Global, text};
-use super::common::{print_summary, showing, summary, warn_of_versions};
+use super::common::{print_summary, showing, summary, warn_of_lost_versions};
 use super::stream_file::StreamFile;
 use crate::client::backup::{Position, Progress, SnapshotPart, good_part};
 use crate::client::{Client, ClientError, ClientOptions};
@@ -60,7 +60,6 @@ pub(in super::super) async fn run(global: &Global, args: &SendArgs) -> Result<Ex
 async fn send(client: &Client, args: &SendArgs) -> Result<ExitCode, Failure> {
     let snapshot = args.snapshot.find_part(client).await?;
     let since = args.snapshot.find_other_part(client, args.since.as_deref()).await?;
-    warn_of_versions(client, snapshot.inode(), &args.snapshot.dir).await?;
     let job = Job { client, snapshot, since, progress: Progress::default() };
     let sent = match &args.to {
         Some(path) => showing(&job.progress, job.write_file(path)).await.map_err(|e| e.at(path)),
@@ -70,6 +69,7 @@ async fn send(client: &Client, args: &SendArgs) -> Result<ExitCode, Failure> {
         io::ErrorKind::BrokenPipe => Failure::new("the receiver went away before the end of the stream"),
         _ => Failure::new(error),
     })?;
+    warn_of_lost_versions(&job.progress);
     let snapshot = job.snapshot.snapshot();
     let since = job.since.as_ref().map(SnapshotPart::snapshot);
     // A part is no backup of the snapshot's directory.

@@ -150,7 +150,7 @@ impl TreeChanges {
     }
 }
 
-/// An inode in both trees, and whether it has changed. New tags of S3 do not raise the version.
+/// An inode in both trees, and whether it has changed. New tags and locks of S3 do not raise the version.
 async fn compare(
     old: &FrozenTree,
     new: &FrozenTree,
@@ -159,6 +159,8 @@ async fn compare(
     let (was, is) = try_join(old.seen(id), new.seen(id)).await?;
     let has_changed = was.attr.version != is.attr.version
         || old.has_gaps_in(id)
+        || old.shelf_in(id).is_some() != new.shelf_in(id).is_some()
+        || old.label(id).await? != new.label(id).await?
         || old.notes(&was).await? != new.notes(&is).await?;
     Ok((was, is, has_changed))
 }

@@ -5,11 +5,13 @@ use std::io;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::index::Index;
 use super::marks::Receipt;
 use super::originals::Originals;
+use super::shelves::Shelves;
 use super::snapshot_path::SnapshotPart;
 use super::step::{CopiedAttributes, Names};
 use super::stream::Origin;
@@ -18,7 +20,7 @@ use crate::connection::unexpected;
 use crate::types::objects::Notes;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Snapshot, Touch};
-use crate::types::{Access, Attr, FileKind, FsError, InodeId, Name, NamedInode, Query};
+use crate::types::{Access, Attr, Cookie, FileKind, FsError, InodeId, Name, NamedInode, Query};
 use crate::{Client, ClientError};
 
 /// Queries that wait together share the round in which a server makes sure that it is up to date.
@@ -50,6 +52,14 @@ pub(super) struct FrozenTree {
     pub(super) index: Option<Arc<Index>>,
     /// If set, the tree shows the attributes that its inodes record.
     originals: Option<Arc<Originals>>,
+    /// If set, the tree shows the histories of its buckets as files.
+    shelves: Option<Arc<Shelves>>,
+}
+
+/// Where the next page of a directory begins.
+pub(super) enum PageStart {
+    After(Cookie),
+    OnShelf(Bytes),
 }
 
 /// The names that an incomplete copy of the tree lacks.
@@ -107,7 +117,84 @@ impl FrozenTree {
             gaps: Arc::default(),
             index: None,
             originals: None,
+            shelves: None,
         })
+    }
+
+    /// The tree with the histories of its buckets, as streams carry it.
+    #[macros::boxed]
+    pub(super) async fn with_shelves(self) -> Result<Self, ClientError> {
+        if self.only.is_some() {
+            return Ok(self);
+        }
+        let origin = self.origin.with_shelves();
+        Ok(match Shelves::read(&self.view, (self.top, self.below), &origin.name).await? {
+            Some(shelves) => Self { origin, shelves: Some(Arc::new(shelves)), ..self },
+            None => self,
+        })
+    }
+
+    /// The name and the inode of the shelf in `dir`.
+    pub(super) fn shelf_in(&self, dir: InodeId) -> Option<(Name, NamedInode)> {
+        self.shelves.as_ref()?.in_dir(dir)
+    }
+
+    /// The shelves, if `id` is one of them.
+    fn shelves_with(&self, id: InodeId) -> Option<&Shelves> {
+        self.shelves.as_deref().filter(|shelves| shelves.seen(id).is_some())
+    }
+
+    pub(super) async fn seen(&self, id: InodeId) -> Result<NamedInode, ClientError> {
+        match self.shelves.as_ref().and_then(|shelves| shelves.seen(id)) {
+            Some(shelf) => Ok(shelf),
+            None => self.view.seen(id).await,
+        }
+    }
+
+    pub(super) async fn child(&self, dir: InodeId, name: &Name) -> Result<Option<NamedInode>, ClientError> {
+        if let Some(shelves) = self.shelves_with(dir) {
+            return Box::pin(shelves.child(dir, name)).await;
+        }
+        match self.shelf_in(dir).filter(|(of_shelf, _)| of_shelf == name) {
+            Some((_, shelf)) => Ok(Some(shelf)),
+            None => self.view.child(dir, name).await,
+        }
+    }
+
+    /// Where the entries of a directory begin, other than its shelf. `None` if it has none.
+    pub(super) fn first_page(&self, dir: &Attr) -> Option<PageStart> {
+        match self.shelves_with(dir.inode) {
+            Some(_) => Some(PageStart::OnShelf(Bytes::new())),
+            None => (dir.size > 0).then_some(PageStart::After(Cookie(0))),
+        }
+    }
+
+    /// A page of a directory, and the start of the next one.
+    pub(super) async fn entries_from(
+        &self,
+        dir: InodeId,
+        start: PageStart,
+    ) -> Result<(Vec<(Name, NamedInode)>, Option<PageStart>), ClientError> {
+        match start {
+            PageStart::After(after) => {
+                let (page, end) = self.list(dir, after, 1000).await?;
+                let next = if end { None } else { page.last().map(|last| PageStart::After(last.cookie)) };
+                Ok((page.into_iter().map(|entry| (entry.name, entry.seen)).collect(), next))
+            }
+            PageStart::OnShelf(from) => {
+                let shelves = self.shelves_with(dir).ok_or(FsError::Stale)?;
+                let (page, next) = Box::pin(shelves.page(dir, from)).await?;
+                Ok((page, next.map(PageStart::OnShelf)))
+            }
+        }
+    }
+
+    /// The extended attribute that a shelf or a version has only in copies.
+    pub(super) async fn label(&self, id: InodeId) -> Result<Option<(Bytes, Bytes)>, ClientError> {
+        match &self.shelves {
+            Some(shelves) => Box::pin(shelves.label(id)).await,
+            None => Ok(None),
+        }
     }
 
     /// The tree of a night with the attributes of its source. A schedule's snapshot of the target has them
@@ -224,6 +311,14 @@ impl FrozenTree {
                 };
             }
         }
+        for (tree, opposite) in [(self, other), (other, self)] {
+            let Some(shelves) = &tree.shelves else { continue };
+            let mut unshelved =
+                Vec::from_iter(shelves.buckets().filter(|dir| opposite.shelf_in(*dir).is_none()));
+            let mut paths = opposite.paths(&unshelved).await?.into_iter();
+            unshelved.retain(|_| paths.next().is_some_and(|paths| !paths.is_empty()));
+            Box::pin(shelves.add_touched(opposite.number, &unshelved, (&mut inodes, &mut names))).await?;
+        }
         for (dir, missing) in self.gaps.by_dir.iter().chain(&other.gaps.by_dir) {
             inodes.insert(*dir);
             names.extend(missing.iter().map(|name| (*dir, name.clone())));
@@ -235,7 +330,7 @@ impl FrozenTree {
     pub(super) async fn paths(&self, inodes: &[InodeId]) -> Result<Vec<Vec<Names>>, ClientError> {
         let mut all = match (&self.only, &self.index) {
             (None, Some(index)) => inodes.iter().map(|inode| index.paths(*inode)).collect(),
-            (None, None) => Box::pin(self.client.paths_below(self.below, self.number, inodes)).await?,
+            (None, None) => Box::pin(self.paths_in_cluster(inodes)).await?,
             // Nothing below the entry is asked for: a directory there is removed or made whole.
             (Some((name, entry)), _) => Vec::from_iter(inodes.iter().map(|inode| match entry {
                 Some(entry) if entry.attr.inode == *inode => vec![vec![name.clone()]],
@@ -243,6 +338,14 @@ impl FrozenTree {
             })),
         };
         all.iter_mut().for_each(|paths| paths.retain(|path| !self.hides(path)));
+        Ok(all)
+    }
+
+    async fn paths_in_cluster(&self, inodes: &[InodeId]) -> Result<Vec<Vec<Names>>, ClientError> {
+        let mut all = self.client.paths_below(self.below, self.number, inodes).await?;
+        if let Some(shelves) = &self.shelves {
+            all.iter_mut().zip(shelves.paths(inodes).await?).for_each(|(paths, more)| paths.extend(more));
+        }
         Ok(all)
     }
 
@@ -254,7 +357,8 @@ impl FrozenTree {
             FileKind::File if !cred.is_root() => (Access::READ, 0o400),
             _ => return Ok(()),
         };
-        if attr.uid == cred.uid {
+        // Only the cluster knows the directories that guard a version without a name.
+        if attr.uid == cred.uid && attr.nlink > 0 {
             return if attr.mode & bits == bits { Ok(()) } else { Err(FsError::Denied.into()) };
         }
         self.ask(Query::Access { inode: attr.inode, access }).await.map(drop)
@@ -276,6 +380,10 @@ impl FrozenTree {
         let mut xattrs = Vec::new();
         for name in names {
             xattrs.push((name.clone(), self.xattr(inode, name).await?));
+        }
+        if let Some(label) = self.label(inode).await? {
+            xattrs.retain(|(name, _)| *name != label.0);
+            xattrs.push(label);
         }
         let mut set = CopiedAttributes { mode, uid, gid, atime, mtime, xattrs };
         set.sort_xattrs();

@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::frozen::FrozenTree;
 use super::ranges;
+use super::send::Lacks;
 use super::step::{CopiedAttributes, Names, relative};
 use super::stream::{DATA_LEN_MAX, encode};
 use super::walk::{TreeVisit, Walk};
@@ -22,7 +23,7 @@ use crate::runtime::{self, scratch};
 use crate::types::copies::SEALED_PREFIX;
 use crate::types::snapshots::Snapshot;
 use crate::types::sorter::{Sorted, Sorter};
-use crate::types::{Attr, FileKind, FsError, InodeId, Name, NamedInode};
+use crate::types::{Attr, FileKind, FsError, Name, NamedInode};
 use crate::{Client, ClientError};
 
 /// So many files are read at a time, a block of each.
@@ -198,15 +199,17 @@ impl ContentsDigest {
 
 #[macros::internal]
 impl Client {
-    /// Reads all of a snapshot, except the files `gaps` and its own list of gaps.
+    /// Reads all of a snapshot, except what its copy `lacks` and its own list of gaps.
     /// Calls `read` for each entry.
     pub async fn inventory(
         &self,
         snapshot: &Snapshot,
-        gaps: &[InodeId],
+        lacks: &Lacks,
         read: impl Fn(),
     ) -> Result<Inventory, ClientError> {
-        FrozenTree::open(self, snapshot).await?.without(gaps).await?.inventory(read).await
+        let tree = FrozenTree::open(self, snapshot).await?;
+        let tree = if lacks.shelves { tree } else { tree.with_shelves().await? };
+        tree.without(&lacks.gaps).await?.inventory(read).await
     }
 
     /// The inventory of a received night, with the attributes that a restore gives back.

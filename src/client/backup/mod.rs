@@ -46,6 +46,9 @@ mod room;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;
 mod send;
+mod shelves;
+#[cfg(test)]
+mod shelves_tests;
 mod snapshot_path;
 mod spool;
 mod staging;
@@ -55,6 +58,7 @@ mod target;
 #[cfg(test)]
 mod tests;
 mod trees;
+mod unshelve;
 mod view;
 mod walk;
 
@@ -66,9 +70,10 @@ pub use self::privacy::CLOSED_BY_ACL;
 pub use self::progress::{Progress, Totals};
 pub use self::reader::SnapshotReader;
 pub use self::receive::IfChanged;
-pub use self::send::{Output, Sending};
+pub use self::send::{Lacks, Output, Sending};
 pub use self::snapshot_path::SnapshotPart;
 pub use self::stream::{Header, Input, Origin, Position};
+pub use self::unshelve::ShelvedBucket;
 pub use self::view::SnapshotView;
 pub use self::{
     gaps::gaps_of_stream,

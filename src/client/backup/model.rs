@@ -305,7 +305,7 @@ impl World {
         self.streams.push(stream);
         let mut streams = Vec::from_iter(self.streams.iter().cloned().map(std::io::Cursor::new));
         let theirs = Box::pin(super::inventory_of_streams(&mut streams)).await.unwrap();
-        let ours = Box::pin(self.root.inventory(&snapshot, &[], || {})).await.unwrap();
+        let ours = Box::pin(self.root.inventory(&snapshot, &super::Lacks::default(), || {})).await.unwrap();
         assert_eq!(ours.differences(theirs).await.unwrap().next().transpose().unwrap(), None);
         self.nights.push((snapshot, self.now.clone()));
     }

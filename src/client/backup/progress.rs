@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use super::step::{Action, TreeStep};
 use crate::types::FileKind;
+use crate::types::shelves::ShelfLabel;
 
 /// What a copy has done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +29,7 @@ pub struct Progress {
     totals: Arc<Mutex<Totals>>,
     is_cancelled: Arc<AtomicBool>,
     lacks_versions: Arc<AtomicBool>,
+    has_shelves: Arc<AtomicBool>,
     unreadable: Arc<Mutex<Vec<(PathBuf, String)>>>,
     public: Arc<Mutex<Option<(u64, PathBuf)>>>,
     private: Arc<Mutex<Option<(u64, PathBuf)>>>,
@@ -45,11 +47,18 @@ impl Progress {
         self.is_cancelled.store(true, Ordering::Relaxed);
     }
 
-    /// True if the source of a clone keeps versions of S3 objects. The clone has only the current versions,
-    /// and no locks.
+    /// True if the source keeps versions of S3 objects, of which a clone or a stream has only the current
+    /// ones, and no locks.
     #[must_use]
     pub fn lacks_versions(&self) -> bool {
         self.lacks_versions.load(Ordering::Relaxed)
+    }
+
+    /// True if a stream has carried the history of a bucket.
+    #[must_use]
+    #[macros::internal]
+    pub fn has_shelves(&self) -> bool {
+        self.has_shelves.load(Ordering::Relaxed)
     }
 
     /// The files that a stream has left out, each with the reason.
@@ -105,7 +114,11 @@ impl Progress {
     }
 
     pub(super) fn count_inode(&self, step: &TreeStep) {
-        self.totals.lock().inodes += u64::from(matches!(step.action, Action::Set(_)));
+        let Action::Set(set) = &step.action else { return };
+        self.totals.lock().inodes += 1;
+        if set.xattrs.iter().any(|(name, _)| name == ShelfLabel::NAME) {
+            self.has_shelves.store(true, Ordering::Relaxed);
+        }
     }
 
     pub(super) fn set_inodes(&self, count: u64) {

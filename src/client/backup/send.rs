@@ -34,10 +34,23 @@ pub type Output<'a> = &'a mut (dyn AsyncWrite + Send + Unpin);
 
 type Reading = Task<Result<Vec<Bytes>, ClientError>>;
 
+/// What a copy lacks of its snapshot.
+#[derive(Clone, Debug, Default)]
+pub struct Lacks {
+    /// The files that could not be read.
+    pub gaps: Vec<InodeId>,
+    /// Some owners or attributes.
+    pub attributes: bool,
+    /// The histories of buckets, if the snapshot has any.
+    pub shelves: bool,
+}
+
 /// A stream that is ready to be written.
 pub struct Sending {
     header: Header,
     steps: Steps,
+    /// See [`Progress::lacks_versions`].
+    lacks_versions: bool,
     _in_use: Vec<InUse>,
 }
 
@@ -87,25 +100,17 @@ impl Client {
     }
 
     /// Like [`Client::send_snapshot`], but leaves out the files that cannot be read: see
-    /// [`Progress::unreadable`]. The receiver's copy of `since` lacks the files `gaps`. With
-    /// `all_attributes`, unchanged inodes get their attributes too.
+    /// [`Progress::unreadable`]. The stream also brings what the receiver's copy of `since` `lacks`.
     #[macros::boxed]
     #[macros::internal]
     pub async fn send_readable(
         &self,
         snapshot: &Snapshot,
         since: Option<&Snapshot>,
-        gaps: &[InodeId],
-        all_attributes: bool,
+        lacks: &Lacks,
         resume: &Resumption,
     ) -> Result<Sending, ClientError> {
-        Box::pin(self.sending(
-            &snapshot.into(),
-            since.map(Into::into).as_ref(),
-            Some((gaps, all_attributes)),
-            resume,
-        ))
-        .await
+        Box::pin(self.sending(&snapshot.into(), since.map(Into::into).as_ref(), Some(lacks), resume)).await
     }
 
     /// Like [`Client::send_readable`], but of moved bytes only those that differ are sent.
@@ -130,17 +135,25 @@ impl Client {
         &self,
         part: &SnapshotPart,
         since: Option<&SnapshotPart>,
-        lacking: Option<(&[InodeId], bool)>,
+        lacks: Option<&Lacks>,
         resume: &Resumption,
     ) -> Result<Sending, ClientError> {
         let in_use = self.use_scheduled([Some(part.snapshot()), since.map(SnapshotPart::snapshot)]).await;
         let mut old = None;
-        let tree = FrozenTree::of(self, part).await?;
+        let tree = FrozenTree::of(self, part).await?.with_shelves().await?;
         if let Some(since) = since {
-            old = Some(FrozenTree::of(self, since).await?);
+            let base = FrozenTree::of(self, since).await?;
+            old = Some(if lacks.is_some_and(|lacks| lacks.shelves) {
+                base
+            } else {
+                base.with_shelves().await?
+            });
         }
-        let plan = if let Some((gaps, all_attributes)) = lacking {
-            BackupPlan { all_attributes, ..Box::pin(plan_readable(old, gaps, tree)).await? }
+        let live = self.uncopied_histories(part.inode()).await?;
+        let lacks_versions =
+            live.is_inside || live.buckets.iter().any(|one| tree.shelf_in(one.dir).is_none());
+        let plan = if let Some(Lacks { gaps, attributes, .. }) = lacks {
+            BackupPlan { all_attributes: *attributes, ..Box::pin(plan_readable(old, gaps, tree)).await? }
         } else {
             let caller = tree.client.cred().uid;
             BackupPlan::new(
@@ -148,7 +161,7 @@ impl Client {
                 Box::pin(tree.with_originals(part.snapshot(), |keeper| keeper == caller)).await?,
             )
         };
-        Sending::new(plan, resume, in_use).await
+        Ok(Sending { lacks_versions, ..Sending::new(plan, resume, in_use).await? })
     }
 }
 
@@ -211,7 +224,7 @@ impl Sending {
                 steps = Steps::new(steps.plan)?;
             }
         }
-        Ok(Self { header, steps, _in_use: in_use })
+        Ok(Self { header, steps, lacks_versions: false, _in_use: in_use })
     }
 
     /// What the stream contains.
@@ -234,6 +247,9 @@ impl Sending {
     #[macros::boxed]
     #[macros::internal]
     pub async fn append(self, output: Output<'_>, progress: &Progress) -> Result<(), ClientError> {
+        if self.lacks_versions {
+            progress.note_lack_of_versions();
+        }
         let mut at = self.header.start;
         let tree = self.steps.plan.new.clone();
         let mut steps = self.steps;

@@ -64,8 +64,22 @@ impl Origin {
         Self { id: Snapshot::incomplete_id(self.id), name, at: self.at }
     }
 
-    /// The file at the top of such a copy that names what it lacks. The snapshot itself has no file of this
-    /// name, because nobody knew its id before.
+    /// A copy with the histories of buckets has files that the snapshot's own tree lacks, and so another id.
+    pub(super) fn with_shelves(&self) -> Self {
+        Self { id: self.id ^ (1 << 127), ..self.clone() }
+    }
+
+    /// Whether this copy of `snapshot` has the histories of buckets. `None` if it is no copy of it.
+    #[must_use]
+    #[macros::internal]
+    pub fn has_shelves_of(&self, snapshot: &Snapshot) -> Option<bool> {
+        let plain = Self::from(snapshot);
+        let is_from = |whole: &Self| [whole.id, whole.incomplete().id].contains(&self.id);
+        if is_from(&plain.with_shelves()) { Some(true) } else { is_from(&plain).then_some(false) }
+    }
+
+    /// The file at the top of an incomplete copy that names what it lacks. The snapshot itself has no file of
+    /// this name, because nobody knew its id before.
     #[macros::internal]
     pub fn list_name(&self) -> Result<Name, NameError> {
         Name::new(format!(".pohmelfs-missing-{:016x}", self.id >> 64))

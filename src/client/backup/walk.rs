@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
-use super::frozen::FrozenTree;
+use super::frozen::{FrozenTree, PageStart};
 use super::step::{Names, child, relative};
 use crate::ClientError;
 use crate::error::At;
-use crate::types::{Cookie, Name, NamedInode};
+use crate::types::{Name, NamedInode};
 
 pub(super) struct Walk<'a> {
     tree: &'a FrozenTree,
@@ -26,7 +26,7 @@ struct OpenDir {
     dir: NamedInode,
     page: VecDeque<(Name, NamedInode)>,
     /// Where the next page begins, if there is one.
-    after: Option<Cookie>,
+    after: Option<PageStart>,
 }
 
 impl<'a> Walk<'a> {
@@ -49,8 +49,9 @@ impl<'a> Walk<'a> {
             return Ok(());
         }
         self.tree.may_read(&dir.attr).await.at(relative(&path))?;
-        let after = (dir.attr.size > 0).then_some(Cookie(0));
-        self.open.push(OpenDir { path, dir, page: VecDeque::new(), after });
+        let after = self.tree.first_page(&dir.attr);
+        let page = self.tree.shelf_in(dir.attr.inode).into_iter().collect();
+        self.open.push(OpenDir { path, dir, page, after });
         Ok(())
     }
 
@@ -62,11 +63,11 @@ impl<'a> Walk<'a> {
                 if !self.tree.hides(&path) {
                     return Ok(Some(TreeVisit::Entry(path, seen)));
                 }
-            } else if let Some(after) = open.after {
-                let (page, end) =
-                    self.tree.list(open.dir.attr.inode, after, 1000).await.at(relative(&open.path))?;
-                open.after = if end { None } else { page.last().map(|last| last.cookie) };
-                open.page = page.into_iter().map(|entry| (entry.name, entry.seen)).collect();
+            } else if let Some(after) = open.after.take() {
+                let (page, next) =
+                    self.tree.entries_from(open.dir.attr.inode, after).await.at(relative(&open.path))?;
+                open.after = next;
+                open.page = page.into();
             } else {
                 return Ok(self.open.pop().map(|open| TreeVisit::Left(open.path, open.dir)));
             }

@@ -74,7 +74,7 @@ impl Client {
         Ok(all)
     }
 
-    /// The buckets whose histories and locks a copy of `source` lacks.
+    /// The buckets whose histories and locks a copy of `source` lacks, unless it has their shelves.
     #[macros::boxed]
     pub async fn uncopied_histories(&self, source: InodeId) -> Result<VersionedBuckets, ClientError> {
         match self.versioned_buckets(source).await {

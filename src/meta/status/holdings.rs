@@ -3,10 +3,11 @@
 //! Holds: the state is read page by page, so no report keeps the log from being applied.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use super::backups::{self, BackupTimes};
 use super::lookup::{lookup, unavailable};
 use super::reports::{entry, json};
 use super::{MetaStatusSource, Observed, mirrors};
@@ -110,13 +111,15 @@ async fn holdings(parts: &Observed) -> Result<Holdings, StatusError> {
     }
     let snapshots = snapshots(parts, Which::All).await?;
     let schedule_late = schedule_late(parts).await?;
-    let backups = backups(parts, &snapshots).await?;
+    let backups = backups::times(parts, &snapshots).await?;
+    let target_of = |tag: Option<u32>| tag.map_or_else(String::new, |tag| format!("{tag:08x}"));
     let versions = versions(parts).await?;
     let answer = ask_past(parts, PastQuery::Mirrors(None)).await?;
     let PastAnswer::Mirrors(ends) = answer else { return Err(mismatch()) };
     let now = runtime::wall_clock();
     Ok(Holdings {
-        backups: Snapshot::last_backups(&backups).iter().map(|(dir, at)| (dir.0, at.secs())).collect(),
+        backups: oldest_backups(&backups),
+        backup_targets: backups.iter().map(|((dir, tag), at)| (dir.0, target_of(*tag), at.secs())).collect(),
         mirrors: ends.into_iter().map(|end| mirrors::with_names(end, now)).collect(),
         quota_count,
         quotas: fullest,
@@ -164,21 +167,14 @@ async fn versions(parts: &Observed) -> Result<Holdings, StatusError> {
     Ok(all)
 }
 
-/// The snapshots that were sent or received, except those that a restore has brought.
-async fn backups(parts: &Observed, all: &[Snapshot]) -> Result<Vec<Snapshot>, StatusError> {
-    let dirs = BTreeSet::from_iter(all.iter().filter(|one| one.is_received()).map(|one| one.dir));
-    let mut marks = BTreeMap::new();
-    for inode in dirs {
-        runtime::yield_now().await;
-        let query = Query::GetXattr { inode, name: Snapshot::RESTORED_MARK.into() };
-        let answer = parts.reader.read(|view, _| namespace::query(view, &Cred::root(), &query));
-        // Any other answer means that the directory has no mark, or is gone.
-        if let Ok(QueryReply::Xattr(mark)) = answer.map_err(unavailable)? {
-            marks.insert(inode, mark);
-        }
+/// The time of the most overdue target of each directory.
+fn oldest_backups(times: &BackupTimes) -> Vec<(u64, i64)> {
+    let mut oldest = BTreeMap::new();
+    for ((dir, _), at) in times {
+        let time = oldest.entry(dir.0).or_insert(i64::MAX);
+        *time = at.secs().min(*time);
     }
-    let is_restored = |one: &Snapshot| marks.get(&one.dir).is_some_and(|mark| one.is_restored(mark));
-    Ok(all.iter().filter(|one| one.is_backup && !is_restored(one)).cloned().collect())
+    oldest.into_iter().collect()
 }
 
 fn quota_status(quota: &Quota) -> QuotaStatus {

@@ -5,6 +5,7 @@
 
 mod agreement;
 mod audit_logs;
+mod backups;
 mod clients;
 pub(crate) mod consumers;
 mod dumps;
@@ -93,6 +94,7 @@ pub struct MetaStatusSource {
     commits: Mutex<agreement::Commits>,
     lags: Mutex<lags::Lags>,
     packing: packing::Advisor,
+    backups: backups::BackupWatch,
     holdings: holdings::Cache,
     policies: risks::PolicyCache,
 }
@@ -125,6 +127,7 @@ impl MetaStatusSource {
             commits: Mutex::default(),
             lags: Mutex::default(),
             packing: packing::Advisor::default(),
+            backups: backups::BackupWatch::default(),
             holdings: holdings::Cache::default(),
             policies: risks::PolicyCache::default(),
         }
@@ -473,8 +476,8 @@ impl MetaStatusSource {
             reasons.extend(audit_logs::findings(&parts.state));
         }
         notes.extend(self.packing.note(&parts.reader).unwrap_or_default());
-        notes.extend(parts.state.read(dumps::note).unwrap_or_default());
         let mirrors = mirrors::all(&parts.state, runtime::wall_clock());
+        notes.extend(Box::pin(self.notes_on_copies(!mirrors.is_empty())).await);
         notes.extend(mirrors.iter().filter_map(mirrors::note));
         let up = data.iter().filter(|server| server.state == NodeState::Up).count();
         if sites.is_none() {
@@ -541,6 +544,18 @@ impl MetaStatusSource {
             });
         }
         status.with_findings(findings)
+    }
+
+    /// The notes about dumps, backups and the trash. An empty cluster has nothing to lose, and a state that
+    /// cannot be read has a finding of its own.
+    async fn notes_on_copies(&self, has_mirror: bool) -> Vec<Finding> {
+        let superblock = self.parts.state.read(namespace::superblock).unwrap_or_default();
+        if !superblock.is_some_and(|all| all.inode_count > 1 && all.restoring.is_none()) {
+            return Vec::new();
+        }
+        let mut notes = Vec::from_iter(self.parts.state.read(dumps::note).unwrap_or_default());
+        notes.extend(self.backups.notes(&self.parts, has_mirror).await.unwrap_or_default());
+        notes
     }
 
     /// True if a majority of the voters runs. Busy servers may be late with their status, so a read decides

@@ -88,14 +88,16 @@ const fn is_trial(update: &VersionsUpdate) -> bool {
 
 fn of_versions(txn: &mut Txn<'_>, update: &VersionsUpdate, outcome: &Outcome) -> Result<(), ViewError> {
     let bypassing = |id: &Option<String>| if id.is_some() { ", asking to bypass governance" } else { "" };
+    let added;
     let (kind, key, version, text) = match (update, outcome) {
-        (VersionsUpdate::Put(new), Outcome::Put(attr, version)) => {
+        (_, Outcome::Put(attr, version)) => {
             // The stored lock includes the bucket's default.
-            let stored = version_records::versioned(&txn.records, attr.inode)?;
-            let lock = stored.map(|stored| stored.lock.shown).unwrap_or_default();
+            let Some(stored) = version_records::versioned(&txn.records, attr.inode)? else { return Ok(()) };
+            added = stored.key;
+            let lock = stored.lock.shown;
             let hold = (lock.hold == Some(true)).then(|| "legal hold".to_owned());
             let locks = Vec::from_iter(lock.retention.map(in_words).into_iter().chain(hold));
-            (DeedKind::VersionAdded, &new.key, Some(*version), locks.join(", "))
+            (DeedKind::VersionAdded, &added, Some(*version), locks.join(", "))
         }
         (VersionsUpdate::Delete(delete), Outcome::Deleted { version, .. }) if delete.version.is_none() => {
             (DeedKind::MarkerAdded, &delete.key, Some(*version), String::new())

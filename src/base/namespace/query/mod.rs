@@ -17,6 +17,7 @@ mod version_queries;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+pub(super) use self::mount_queries::seen;
 use super::contents::extents;
 use super::contents::routes::Routes;
 use super::dentry::HashRule;

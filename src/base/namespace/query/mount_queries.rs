@@ -18,7 +18,7 @@ fn is_open(dir: &Inode) -> bool {
     dir.mode & SEARCH_ALL == SEARCH_ALL && dir.acl.is_none()
 }
 
-fn seen(id: InodeId, inode: &Inode, open: bool) -> NamedInode {
+pub(in crate::namespace) fn seen(id: InodeId, inode: &Inode, open: bool) -> NamedInode {
     NamedInode { attr: inode.attr(id), bare: inode.xattr_count == 0 && inode.acl.is_none(), open }
 }
 

@@ -27,6 +27,7 @@ use crate::types::objects::{
     Answer, DEPTH_MAX, EMPTIED, HEAD_LISTED, KEY_LEN_MAX, KeyPage, ListedKey, Listing, Note, ObjectQuery,
     PAGE_MAX, Trail, UPLOADS, flags_in,
 };
+use crate::types::shelves::{SHELF, ShelfLabel};
 use crate::types::{Access, Cookie, Cred, FileKind, FsError, InodeId, Name, QueryReply};
 
 /// Most extents in a [`Trail`]: 64 MiB in full blocks.
@@ -186,13 +187,19 @@ fn list(view: &dyn View, cred: &Cred, top: InodeId, listing: &Listing) -> Step<A
             access::require(&inode, cred, Access::READ.and(Access::EXEC))?;
             let rest = from.strip_prefix(&key[..]).unwrap_or_default();
             let first = rest.split_inclusive(|byte| *byte == b'/').next().unwrap_or_default();
-            // Three more than fit: the first may lie before `from`, one may be hidden, and the last shows
+            // Four more than fit: the first may lie before `from`, two may be hidden, and the last shows
             // that the listing goes on.
-            let count = limit - page.keys.len() + 3;
+            let count = limit - page.keys.len() + 4;
             let Some(mut names) = names_from(view, (id, &inode), first, count)? else {
                 return Ok((KeyPage { unsorted: Some(id), ..page }, claims));
             };
             names.retain(|(name, _)| name.strip_suffix(b"/").unwrap_or(name) != UPLOADS.as_bytes());
+            if let Some(at) =
+                names.iter().position(|(name, _)| name.strip_suffix(b"/") == Some(SHELF.as_bytes()))
+                && view.get(&keys::xattr(names[at].1, ShelfLabel::NAME.as_bytes()))?.is_some()
+            {
+                names.remove(at);
+            }
             coming.extend(names.into_iter().rev().map(|(name, id)| ([&key[..], &name].concat(), id)));
         }
     }

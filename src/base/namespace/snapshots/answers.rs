@@ -5,23 +5,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::catalog::Catalog;
+use super::histories::{Histories, bucket_of_entry};
 use super::past::Past;
 use super::records::{
-    self, COMMON, ENTRY, HEAD, List, ListHead, OLD, SCHEDULE, STATE, SnapshotsState, old_key, saved_for,
-    settings_key, snapshot_key, split_old, wrong,
+    self, COMMON, ENTRY, HEAD, List, ListHead, OLD, SCHEDULE, STATE, SnapshotsState, keeps_histories,
+    old_key, saved_for, settings_key, snapshot_key, split_old, wrong,
 };
 use super::visibility::{Requester, VisibleTree};
 use super::{mirror_ends, mirrors, old_records, rebuilds, walk};
 use crate::namespace::inodes::lookup::{inode_of, usable_dir};
 use crate::namespace::inodes::{access, object_notes};
 use crate::namespace::store::keys::{self, Range};
-use crate::namespace::store::records::{DirSlot, Record, read};
+use crate::namespace::store::records::{DirSlot, Inode, Record, read};
+use crate::namespace::store::version_records;
 use crate::namespace::store::view::page;
 use crate::namespace::txn::{Before, Step, Stop, for_caller};
 use crate::namespace::{Touched, Txn, View, ViewError, confined_keys};
 use crate::types::mirrors::MirrorEnd;
 use crate::types::objects::Note;
 use crate::types::past::{PastAnswer, PastQuery};
+use crate::types::shelves::{HistoryAnswer, HistoryQuery};
 use crate::types::snapshots::{Schedule, Snapshot, SnapshotStep, Touch, Touches, Which};
 use crate::types::{
     Access, Cred, FsError, FsResult, InodeId, KeyInfo, Payload, Query, QueryReply, Timestamp, Update, Use,
@@ -77,6 +80,9 @@ pub fn answer_with(
         PastQuery::Removed { number, after } => removed(asker, *number, *after),
         PastQuery::Mirrors(containing) => mirrors_of(asker, *containing),
         PastQuery::Unstored(dir) => unstored_in(asker, *dir),
+        PastQuery::History { number, top, query } => {
+            history(asker, *top, *number, query).map(PastAnswer::History)
+        }
     };
     for_caller(answer)
 }
@@ -178,8 +184,15 @@ fn at(asker: Requester<'_>, number: u32, query: &Query, skipped: u64) -> Step<Pa
     let used = if walks || pages || looks { query.uses() } else { None };
     let (id, used) = used.ok_or(FsError::Unsupported)?;
     let tree = asker.open(number)?;
-    // As in the live tree, the caller's own way to an inode was checked when it was walked.
-    let (inode, _) = tree.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
+    if matches!(query, GetXattr { name, .. } if name == HistoryQuery::SIGN)
+        && keeps_histories(asker.live, number)?
+    {
+        return Ok(PastAnswer::At(QueryReply::Xattr(Bytes::new())));
+    }
+    let inode = contained(&tree, asker.cred, id)?;
+    if inode.nlink == 0 && !walks {
+        Histories { tree: &tree, cred: asker.cred }.require_way(id)?;
+    }
     if !confined_keys::permits(tree.users, &inode, used)
         && !confined_keys::permits_names(tree.users, &inode, query)
     {
@@ -214,10 +227,18 @@ fn at(asker: Requester<'_>, number: u32, query: &Query, skipped: u64) -> Step<Pa
     Ok(PastAnswer::At(reply))
 }
 
+/// An inode of a snapshot. As in the live tree, the caller's way to a name was checked when it was walked.
+fn contained(tree: &VisibleTree<'_>, cred: &Cred, id: InodeId) -> Step<Inode> {
+    match tree.reach(id, &Cred::root(), 1)? {
+        Some((inode, _)) => Ok(inode),
+        None => Ok(Histories { tree, cred }.inode(id)?.ok_or(FsError::Stale)?),
+    }
+}
+
 fn notes_of(asker: Requester<'_>, number: u32, id: InodeId) -> Step<PastAnswer> {
     let tree = asker.open(number)?;
     let mut found = Vec::new();
-    let (inode, _) = tree.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
+    let inode = contained(&tree, asker.cred, id)?;
     if access::may(&inode, asker.cred, Access::READ)
         && !asker.has_lost(&tree.past, id, &inode, Access::READ)?
     {
@@ -239,16 +260,41 @@ fn whole(asker: Requester<'_>, top: Option<InodeId>, number: u32) -> Step<Visibl
     }
 }
 
-/// Reads the common lists and then those of the older snapshot's directory, each from the newest to the
-/// oldest. A sweep moves entries in the same direction, so none escapes between two pages.
-fn touched(
+fn history(
     asker: Requester<'_>,
     top: Option<InodeId>,
-    older: u32,
-    newer: u32,
+    number: u32,
+    query: &HistoryQuery,
+) -> Step<HistoryAnswer> {
+    let tree = whole(asker, top, number)?;
+    let cred = asker.cred;
+    let histories = Histories { tree: &tree, cred };
+    let (newer, after) = match query {
+        HistoryQuery::Buckets(from) => return histories.buckets(*from),
+        HistoryQuery::Page(bucket, from) => return histories.page(*bucket, from),
+        HistoryQuery::Versions(inodes) => return histories.versions(inodes),
+        HistoryQuery::Touched { newer, after } => (*newer, after.as_ref()),
+    };
+    let trees = [tree, whole(asker, top, newer)?];
+    let both = trees.each_ref().map(|tree| Histories { tree, cred });
+    let entries = changed_between(asker.live, &trees, after)?;
+    let mut found = BTreeSet::new();
+    for entry in &entries {
+        both.iter().try_for_each(|side| side.touched_by(entry, &mut found))?;
+    }
+    let next = cursor_behind(&entries, |bucket| Ok(both[0].own(bucket)?.or(both[1].own(bucket)?).is_some()))?;
+    Ok(HistoryAnswer::Touched(found.into_iter().collect(), next))
+}
+
+/// A page of the entries of the lists between two snapshots. Reads the common lists and then those of the
+/// older snapshot's directory, each from the newest to the oldest. A sweep moves entries in the same
+/// direction, so none escapes between two pages.
+fn changed_between(
+    live: &dyn View,
+    trees: &[VisibleTree<'_>; 2],
     after: Option<&Bytes>,
-) -> Step<Touches> {
-    let trees = [whole(asker, top, older)?, whole(asker, top, newer)?];
+) -> Step<Vec<Vec<u8>>> {
+    let [older, newer] = trees.each_ref().map(|tree| tree.snapshot.number);
     if older > newer || trees[0].root != trees[1].root {
         return Err(FsError::Invalid.into());
     }
@@ -260,10 +306,36 @@ fn touched(
             Some(after) if after[..] >= from[..] => Range { from, to }.behind(after),
             _ => Range { from, to },
         };
-        entries.extend(page(asker.live, &range, PAGE - entries.len())?);
+        entries.extend(page(live, &range, PAGE - entries.len())?.into_iter().map(|(entry, _)| entry));
     }
+    Ok(entries)
+}
+
+/// The cursor behind a full page. Within a history it would show the key of an object, so it skips the rest
+/// of each history that is not `wanted`.
+fn cursor_behind(
+    entries: &[Vec<u8>],
+    wanted: impl Fn(InodeId) -> Result<bool, ViewError>,
+) -> Result<Option<Bytes>, ViewError> {
+    let Some(last) = entries.get(PAGE - 1) else { return Ok(None) };
+    let (list, key) = List::split(last)?;
+    Ok(Some(match bucket_of_entry(key) {
+        Some(bucket) if !wanted(bucket)? => list.entry(&version_records::history(bucket, b"").to).into(),
+        _ => last.clone().into(),
+    }))
+}
+
+fn touched(
+    asker: Requester<'_>,
+    top: Option<InodeId>,
+    older: u32,
+    newer: u32,
+    after: Option<&Bytes>,
+) -> Step<Touches> {
+    let trees = [whole(asker, top, older)?, whole(asker, top, newer)?];
+    let entries = changed_between(asker.live, &trees, after)?;
     let mut slots = BTreeMap::<InodeId, Vec<&[u8]>>::new();
-    for (entry, _) in &entries {
+    for entry in &entries {
         let key = List::split(entry)?.1;
         let of_inode = slots.entry(saved_for(key).ok_or_else(|| wrong(entry))?).or_default();
         of_inode.extend((key[0] == keys::DENTRY).then_some(key));
@@ -290,7 +362,7 @@ fn touched(
             }
         }
     }
-    Ok((found, entries.get(PAGE - 1).map(|(last, _)| Bytes::copy_from_slice(last))))
+    Ok((found, cursor_behind(&entries, |_| Ok(false))?))
 }
 
 fn paths(asker: Requester<'_>, top: Option<InodeId>, number: u32, inodes: &[InodeId]) -> Step<PastAnswer> {

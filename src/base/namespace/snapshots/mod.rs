@@ -12,10 +12,11 @@
 //! Holds: a cluster without snapshots pays one cached read for each command.
 //!
 //! Reading order: `records`, `past`, `walk`, `old_extents`, `old_records`, `rebuilds`, `settings`, `save`,
-//! `mirror_ends`, `updates`, `mirrors`, `visibility`, `catalog`, `answers`, `verify`.
+//! `mirror_ends`, `updates`, `mirrors`, `visibility`, `catalog`, `histories`, `answers`, `verify`.
 
 mod answers;
 mod catalog;
+mod histories;
 mod mirror_ends;
 mod mirrors;
 #[cfg(test)]

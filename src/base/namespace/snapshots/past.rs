@@ -62,6 +62,12 @@ impl<'v> Past<'v> {
         Ok(())
     }
 
+    /// Up to `limit` records from the start of `range`, which shrinks by them. The page may be empty although
+    /// more follows.
+    pub(super) fn page(&self, range: &mut Range, limit: usize) -> Result<Vec<(Vec<u8>, Bytes)>, ViewError> {
+        Ok(self.take(range, limit)?.into_iter().filter_map(|(key, value)| Some((key, value?))).collect())
+    }
+
     /// The values of the first keys of `range`, which shrinks by them.
     fn take(&self, range: &mut Range, limit: usize) -> Result<Values, ViewError> {
         let live = page(self.live, range, limit + 1)?;

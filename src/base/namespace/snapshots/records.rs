@@ -3,6 +3,7 @@
 //! ```text
 //! 23                       state
 //! 23 01                    rebuilds
+//! 23 02                    the number of the first snapshot that keeps the histories of buckets
 //! 23 dir:8                 settings of a removed directory; only as the key of an old record
 //! 24 number:4              snapshot
 //! 25 dir:8 !number:4       head of a list; directory 0 has the common list of each snapshot
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use crate::namespace::contents::extents;
 use crate::namespace::store::keys::{self, Range};
 use crate::namespace::store::records::{Record, decode, encode, read};
+use crate::namespace::store::version_records::{BUCKET, HISTORY, VERSIONED};
 use crate::namespace::store::view::{corrupt, page};
 use crate::namespace::{View, ViewError};
 use crate::types::mirrors::MirrorEnd;
@@ -33,6 +35,7 @@ use crate::types::{BlockRef, ExtentSource, InodeId, Policy, SessionId, TierRule}
 pub(crate) const TAGS: RangeInclusive<u8> = STATE..=MIRROR;
 pub(super) const STATE: u8 = 0x23;
 pub(super) const REBUILDS: &[u8] = &[STATE, 1];
+pub(super) const HISTORIES: &[u8] = &[STATE, 2];
 pub(super) const SNAPSHOT: u8 = 0x24;
 pub(super) const HEAD: u8 = 0x25;
 pub(super) const ENTRY: u8 = 0x26;
@@ -248,10 +251,16 @@ pub(crate) fn is_scheduled(view: &dyn View, dir: InodeId) -> Result<bool, ViewEr
     Ok(view.get(&keys::one(SCHEDULE, dir.0))?.is_some())
 }
 
-/// The inode of a record, if snapshots save its table.
+/// True if the snapshot with this number keeps the histories of buckets.
+pub(super) fn keeps_histories(view: &dyn View, number: u32) -> Result<bool, ViewError> {
+    Ok(read(view, HISTORIES)?.is_some_and(|Era(first)| first <= number))
+}
+
+/// The inode of a record, if snapshots save its table. The entries of a history count for their bucket.
 pub(super) fn saved_for(key: &[u8]) -> Option<InodeId> {
-    match key.first() {
-        Some(&(keys::BACKREF | STATE)) => keys::first(key).map(InodeId),
+    match key {
+        [keys::BACKREF | STATE, ..] => keys::first(key).map(InodeId),
+        [keys::VERSIONS, BUCKET | HISTORY | VERSIONED, ..] => keys::first(&key[1..]).map(InodeId),
         _ => keys::subject(key),
     }
 }

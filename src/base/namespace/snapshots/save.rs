@@ -8,11 +8,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::records::{COMMON, List, SnapshotsState, TIES, eras, old_key, saved_for, settings_key, split_old};
+use super::records::{
+    COMMON, List, SnapshotsState, TIES, eras, keeps_histories, old_key, saved_for, settings_key, split_old,
+};
 use super::{old_records, rebuilds, settings, walk};
 use crate::namespace::ops::level;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::Inode;
+use crate::namespace::store::version_records::VERSIONED;
 use crate::namespace::store::view::page;
 use crate::namespace::txn::{Before, Step, Stop};
 use crate::namespace::{Key, Op, Txn, View, ViewError};
@@ -190,10 +193,12 @@ fn changes(
     }
     for (key, old) in &before.records {
         let Some(id) = saved_for(key).filter(|id| *id < state.next_inode) else { continue };
-        if txn.records.get(key)? == *old {
+        let is_of_history = key[0] == keys::VERSIONS;
+        if txn.records.get(key)? == *old || (is_of_history && !keeps_histories(&txn.records, state.era)?) {
             continue;
         }
-        if key[0] == keys::BACKREF {
+        // A version that leaves its history leaves the tree of its bucket.
+        if key[0] == keys::BACKREF || key.starts_with(&[keys::VERSIONS, VERSIONED]) {
             all.entry(id).or_default().has_moved = true;
         }
         if txn.records.get(&old_key(key, state.era))?.is_none() {

@@ -365,7 +365,8 @@ fn a_copy_that_is_sent_on_does_not_hide_that_no_stream_arrives() {
         run(&mut bench, SnapshotUpdate::MarkSent { dir, number, since: None }).unwrap();
     }
     let all = all(&bench.view).unwrap();
-    assert_eq!(Snapshot::last_backups(&all), [(far, Timestamp(5)), (near, all[0].taken)].into());
+    let last = crate::types::backup_targets::last_backups(&all, &[].into());
+    assert_eq!(last, [((far, None), Timestamp(5)), ((near, None), all[0].taken)].into());
 }
 
 #[test]
@@ -466,6 +467,7 @@ fn golden_snapshots() {
         ("ties", keys::one(TIES, 3).to_vec(), Ties([(list.dir, 2)].into()).encode()),
         ("removed", list.key(REMOVED), list.encode()),
         ("schedule", keys::one(SCHEDULE, 300).to_vec(), golden::snapshots::schedule().encode()),
+        ("first with histories", HISTORIES.to_vec(), Era(2).encode()),
         ("rebuilds", REBUILDS.to_vec(), Rebuilds(vec![rebuild]).encode()),
         (
             "old settings",

@@ -5,11 +5,13 @@
 use std::collections::BTreeSet;
 
 use super::records::{
-    DirSettings, HEAD, List, ListHead, REMOVED, SCHEDULE, STATE, SnapshotsState, of_dir, snapshot_key,
+    DirSettings, Era, HEAD, HISTORIES, List, ListHead, REMOVED, SCHEDULE, STATE, SnapshotsState,
+    keeps_histories, of_dir, snapshot_key,
 };
 use super::{mirror_ends, old_extents, old_records, rebuilds, settings, walk};
 use crate::namespace::command::Caller;
 use crate::namespace::contents::dump_history::Backups;
+use crate::namespace::inodes::seals::SealTree;
 use crate::namespace::inodes::{access, backrefs};
 use crate::namespace::locks::LockTable;
 use crate::namespace::ops::{level, rewrite};
@@ -151,6 +153,12 @@ fn create(
     };
     txn.records.put(&[STATE], &SnapshotsState { era: number, count: state.count + 1, next_inode })?;
     txn.records.put(&snapshot_key(number), &snapshot)?;
+    if level::is_reached(txn, Level::SHELVES)?
+        && SealTree(txn).seals()?.bucket_count > 0
+        && !keeps_histories(&txn.records, number)?
+    {
+        txn.records.put(HISTORIES, &Era(number))?;
+    }
     for list in List::both(&snapshot) {
         txn.records.put(&list.key(HEAD), &ListHead { next_inode, ..ListHead::default() })?;
     }

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::records::{
-    DirSettings, ENTRY, Era, HEAD, List, ListHead, MIRROR, OLD, Old, REBUILDS, REMOVED, Rebuilds, SCHEDULE,
-    SNAPSHOT, STATE, SnapshotsState, TIES, Ties, old_key, saved_for, snapshot_key, split_old, wrong,
+    DirSettings, ENTRY, Era, HEAD, HISTORIES, List, ListHead, MIRROR, OLD, Old, REBUILDS, REMOVED, Rebuilds,
+    SCHEDULE, SNAPSHOT, STATE, SnapshotsState, TIES, Ties, old_key, saved_for, snapshot_key, split_old,
+    wrong,
 };
 use super::{mirror_ends, old_extents};
 use crate::namespace::ViewError;
@@ -13,6 +14,7 @@ use crate::namespace::contents::staged::{self, Weight};
 use crate::namespace::inodes::backrefs::{self, NameCount};
 use crate::namespace::store::keys::{self, Range};
 use crate::namespace::store::records::{DirSlot, Inode, Record};
+use crate::namespace::store::version_records;
 use crate::types::BlockRef;
 use crate::types::mirrors::MirrorEnd;
 use crate::types::snapshots::{Schedule, Snapshot};
@@ -21,6 +23,7 @@ use crate::types::snapshots::{Schedule, Snapshot};
 pub(crate) fn validate(key: &[u8], value: &[u8]) -> Result<(), ViewError> {
     let fits = match key.first().copied() {
         Some(STATE) if key == REBUILDS => Rebuilds::decode(value).map(|_| true)?,
+        Some(STATE) if key == HISTORIES => Era::decode(value).map(|_| true)?,
         Some(STATE) => SnapshotsState::decode(value).map(|_| key.len() == 1)?,
         Some(SNAPSHOT) => key == snapshot_key(Snapshot::decode(value)?.number),
         Some(HEAD) => ListHead::decode(value).and_then(|_| List::split(key))?.1.is_empty(),
@@ -32,6 +35,7 @@ pub(crate) fn validate(key: &[u8], value: &[u8]) -> Result<(), ViewError> {
                 (Some(keys::INODE), Some(value)) => Inode::decode(value).map(drop)?,
                 (Some(keys::DENTRY), Some(value)) => DirSlot::decode(value).map(drop)?,
                 (Some(STATE), Some(value)) => DirSettings::decode(value).map(drop)?,
+                (Some(keys::VERSIONS), Some(value)) => version_records::validate(&of, value)?,
                 (Some(keys::BACKREF), Some(value)) => {
                     backrefs::backref_in(&of).and_then(|_| NameCount::decode(value)).map(drop)?
                 }

@@ -107,6 +107,11 @@ impl VisibleTree<'_> {
         }
     }
 
+    /// True if a directory and all above it, up to the top, may be searched.
+    pub(super) fn may_search(&self, dir: InodeId, cred: &Cred) -> Step<bool> {
+        Ok(self.way(dir, false, cred)?.is_some_and(|(_, is_open)| is_open))
+    }
+
     /// The names from a directory up, and whether all directories up to the top may be searched.
     fn way(&self, mut at: InodeId, mut is_above_top: bool, cred: &Cred) -> Step<Option<(Vec<Name>, bool)>> {
         let mut way = Vec::new();

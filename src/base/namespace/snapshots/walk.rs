@@ -9,10 +9,11 @@
 
 use std::collections::BTreeSet;
 
-use super::records::{COMMON, List, ListHead, SnapshotsState, TIES, Ties};
+use super::records::{COMMON, List, ListHead, SnapshotsState, TIES, Ties, keeps_histories};
 use crate::namespace::inodes::backrefs;
 use crate::namespace::store::keys;
 use crate::namespace::store::records::Inode;
+use crate::namespace::store::version_records::is_in_history_by;
 use crate::namespace::txn::{Before, Overlay};
 use crate::namespace::{Key, Txn, ViewError};
 use crate::types::{InodeId, ROOT_INODE};
@@ -64,11 +65,18 @@ fn climb(txn: &mut Txn<'_>, before: &Before, id: InodeId) -> Result<Option<Ties>
                 let file = file.clone();
                 next.extend(dirs_of(&txn.records, before, at, &file)?);
             }
-            Some(inode) if inode.nlink > 0 && at != ROOT_INODE => next.push(inode.parent),
+            Some(&Inode { nlink, parent, .. }) if at != ROOT_INODE => {
+                next.extend((nlink > 0 || is_kept_version(&txn.records, before, at)?).then_some(parent));
+            }
             _ => {}
         }
     }
     Ok(Some(ties))
+}
+
+/// True if an inode without a name was in a history that snapshots keep. Its parent is then its bucket.
+fn is_kept_version(records: &Overlay<'_>, before: &Before, id: InodeId) -> Result<bool, ViewError> {
+    Ok(is_in_history_by(id, |key| before.had(records, key))? && keeps_histories(records, u32::MAX)?)
 }
 
 /// The directories in which a file with a few names had them.

@@ -46,12 +46,11 @@ fn in_history(
     id: InodeId,
     inodes: [Option<&Inode>; 2],
 ) -> Result<(bool, bool), ViewError> {
-    let had = |key: &[u8]| match before.records.get(key) {
-        Some(old) => Ok(old.is_some()),
-        None => records.get(key).map(|now| now.is_some()),
-    };
     let [was_nameless, is_nameless] = inodes.map(|inode| inode.is_some_and(|inode| inode.nlink == 0));
-    Ok((was_nameless && is_in_history_by(id, had)?, is_nameless && is_in_history(records, id)?))
+    Ok((
+        was_nameless && is_in_history_by(id, |key| before.had(records, key))?,
+        is_nameless && is_in_history(records, id)?,
+    ))
 }
 
 /// Differences of sums that are not stored yet.

@@ -76,6 +76,16 @@ pub(super) struct Before {
     pub(super) records: BTreeMap<Key, Option<Bytes>>,
 }
 
+impl Before {
+    /// True if there was a record under `key`. `now` is the state after the writes.
+    pub(super) fn had(&self, now: &dyn View, key: &[u8]) -> Result<bool, ViewError> {
+        match self.records.get(key) {
+            Some(old) => Ok(old.is_some()),
+            None => Ok(now.get(key)?.is_some()),
+        }
+    }
+}
+
 /// A name that an inode gets or loses.
 #[derive(Clone, Copy)]
 pub(super) struct Naming {

@@ -33,7 +33,7 @@ enum Ending {
 }
 
 /// A key that is being changed, as the command has found it.
-struct Target<'a> {
+pub(super) struct Target<'a> {
     caller: &'a Caller<'a>,
     key: &'a ObjectKey,
     bucket: Versioning,
@@ -42,7 +42,7 @@ struct Target<'a> {
 
 impl<'a> Target<'a> {
     /// An object that is older than the history enters it here, as the version `null`.
-    fn adopt(txn: &mut Txn<'_>, caller: &'a Caller<'a>, key: &'a ObjectKey) -> Ruled<Self> {
+    pub(super) fn adopt(txn: &mut Txn<'_>, caller: &'a Caller<'a>, key: &'a ObjectKey) -> Ruled<Self> {
         let path = KeyPath::of(txn, caller.rights, key)?;
         let bucket = records::bucket(&txn.records, key.bucket)?.ok_or(Refusal::NotVersioned)?;
         let target = Self { caller, key, bucket, path };
@@ -163,10 +163,7 @@ pub(super) fn version_to_lock(
 fn add_marker(txn: &mut Txn<'_>, target: &Target<'_>, asked: &Delete) -> Ruled<Outcome> {
     conditions::require(asked.expect, target.path.end())?;
     // The marker comes first, because its rights are inherited from a directory that may go with the object.
-    let make = MakeUnnamed { parent: target.path.last().parent, mode: 0o666, umask: UMASK, linkable: false };
-    let inode = txn.founded()?.next_inode;
-    ops::unnamed::make(txn, target.caller, &make)?;
-    keep(txn, target, inode)?;
+    let inode = make_marker(txn, target, target.path.last().parent)?;
     if target.current(txn)?.is_some() {
         retiring(txn, target, |txn| remove_name(txn, target, &asked.seen))?;
     }
@@ -175,6 +172,26 @@ fn add_marker(txn: &mut Txn<'_>, target: &Target<'_>, asked: &Delete) -> Ruled<O
     let version =
         target.push(txn, Addition { inode, is_marker: true, is_null, lock: StoredLock::default(), mtime })?;
     Ok(Outcome::Deleted { version, is_marker: true })
+}
+
+/// Adds a delete marker to a key without an object. The marker inherits its rights from `dir`.
+pub(super) fn hide(txn: &mut Txn<'_>, target: &Target<'_>, dir: InodeId, now: Timestamp) -> Ruled<()> {
+    let inode = make_marker(txn, target, dir)?;
+    let mtime = target.date(txn, inode, now)?;
+    target
+        .push(txn, Addition { inode, is_marker: true, is_null: false, lock: StoredLock::default(), mtime })?;
+    Ok(())
+}
+
+fn make_marker(txn: &mut Txn<'_>, target: &Target<'_>, parent: InodeId) -> Step<InodeId> {
+    let inode = txn.founded()?.next_inode;
+    ops::unnamed::make(
+        txn,
+        target.caller,
+        &MakeUnnamed { parent, mode: 0o666, umask: UMASK, linkable: false },
+    )?;
+    keep(txn, target.key.bucket, inode)?;
+    Ok(inode)
 }
 
 fn remove_name(txn: &mut Txn<'_>, target: &Target<'_>, seen: &SeenPath) -> Step<()> {
@@ -201,7 +218,7 @@ fn retiring<R>(
         history::move_to(txn, &current, kept)?;
     }
     let result = displace(txn)?;
-    keep(txn, target, kept)?;
+    keep(txn, target.key.bucket, kept)?;
     Ok(result)
 }
 
@@ -213,9 +230,9 @@ fn notes_of_key(txn: &mut Txn<'_>, id: InodeId) -> Result<Notes, ViewError> {
 }
 
 /// Keeps an inode without a name from being freed.
-fn keep(txn: &mut Txn<'_>, target: &Target<'_>, id: InodeId) -> Result<(), ViewError> {
+pub(super) fn keep(txn: &mut Txn<'_>, bucket: InodeId, id: InodeId) -> Result<(), ViewError> {
     txn.records.delete(&keys::orphan(id))?;
-    txn.with_inode(id, |inode| inode.parent = target.key.bucket)
+    txn.with_inode(id, |inode| inode.parent = bucket)
 }
 
 fn make_orphan(txn: &mut Txn<'_>, at: Timestamp, id: InodeId, born: Option<Born>) -> Result<(), ViewError> {

@@ -3,16 +3,19 @@
 //! Holds: links, tips, totals and the records of inodes agree with the entries.
 //! Not here: names, rights and locks (`changes`).
 
+use std::ops::ControlFlow;
+
+use crate::namespace::store::records::Record;
 use crate::namespace::store::version_records::{
     self as records, BUCKET, HistoryEntry, StoredLock, Successor, Tip, VERSIONED, Versioned, entry_key,
     tip_key,
 };
-use crate::namespace::store::view::corrupt;
+use crate::namespace::store::view::{corrupt, scan};
 use crate::namespace::{Txn, ViewError};
 use crate::types::object_versions::{ObjectKey, VersionId, Versioning};
 use crate::types::{InodeId, Timestamp};
 
-/// What becomes the newest entry of a key.
+/// What becomes an entry of a key.
 pub(super) struct Addition {
     pub(super) inode: InodeId,
     pub(super) is_marker: bool,
@@ -21,11 +24,11 @@ pub(super) struct Addition {
     pub(super) mtime: Timestamp,
 }
 
-/// Adds an entry at a time and a running time.
+/// Adds the newest entry at a time and a running time.
 pub(super) fn push(
     txn: &mut Txn<'_>,
     key: &ObjectKey,
-    Addition { inode, is_marker, is_null, lock, mtime }: Addition,
+    new: Addition,
     (at, ran_ms): (Timestamp, u64),
 ) -> Result<VersionId, ViewError> {
     // Numbers follow the clock, so that none comes again after a restore, or after versioning has ended.
@@ -33,17 +36,64 @@ pub(super) fn push(
         bucket.last_number = bucket.last_number.saturating_add(1).max(at.0.max(0).unsigned_abs());
         bucket.last_number
     })?;
-    let tip = records::tip(&txn.records, key)?;
-    let older = tip.map(|tip| tip.newest);
+    let older = records::tip(&txn.records, key)?.map(|tip| tip.newest);
+    link(txn, key, new, (older, number, None), (at, ran_ms))
+}
+
+/// Adds an entry with a number that its key does not have. `replaced` is its time and running time.
+pub(super) fn insert(
+    txn: &mut Txn<'_>,
+    key: &ObjectKey,
+    new: Addition,
+    number: u64,
+    replaced: (Timestamp, u64),
+) -> Result<VersionId, ViewError> {
+    pass_number(txn, key, number)?;
+    let of_key = || records::history(key.bucket, &[&key.key[..], &[0]].concat());
+    let behind = of_key().behind(&entry_key(key, number));
+    let older = records::entries(&txn.records, &behind, |_, _| true)?.pop().map(|(_, older)| older);
+    let mut newer = older.and_then(|older| older.newer).map(|newer| newer.number);
+    if older.is_none() {
+        // Ranges are read only forwards. Of n entries in random order, about ln n come as the oldest.
+        scan(&txn.records, &of_key(), |_, value| {
+            newer = Some(HistoryEntry::decode(value)?.number);
+            Ok(ControlFlow::Continue(()))
+        })?;
+    }
+    link(txn, key, new, (older.map(|older| older.number), number, newer), replaced)
+}
+
+/// Lets the numbers of later versions in the key's bucket begin above `number`.
+pub(super) fn pass_number(txn: &Txn<'_>, key: &ObjectKey, number: u64) -> Result<(), ViewError> {
+    with_bucket(txn, key, |bucket| bucket.last_number = bucket.last_number.max(number))
+}
+
+/// Stores an entry between two neighbours.
+fn link(
+    txn: &mut Txn<'_>,
+    key: &ObjectKey,
+    Addition { inode, is_marker, is_null, lock, mtime }: Addition,
+    (older, number, newer): (Option<u64>, u64, Option<u64>),
+    (at, ran_ms): (Timestamp, u64),
+) -> Result<VersionId, ViewError> {
+    let successor = |number| Successor { number, at, ran_ms };
     if let Some(older) = older {
-        change(txn, key, older, |older| older.newer = Some(Successor { number, at, ran_ms }))?;
+        change(txn, key, older, |older| {
+            older.newer = Some(older.newer.map_or(successor(number), |own| Successor { number, ..own }));
+        })?;
+    }
+    if let Some(newer) = newer {
+        change(txn, key, newer, |newer| newer.older = Some(number))?;
     }
     let size = txn.with_inode(inode, |inode| if inode.is_dir() { 0 } else { inode.size })?;
-    let entry = HistoryEntry { number, inode, size, mtime, is_marker, is_null, older, newer: None };
+    let newer = newer.map(successor);
+    let entry = HistoryEntry { number, inode, size, mtime, is_marker, is_null, older, newer };
     txn.records.put(&entry_key(key, number), &entry)?;
     count(txn, key, &entry, u64::wrapping_add)?;
+    let tip = records::tip(&txn.records, key)?;
     let null = if is_null { Some(number) } else { tip.and_then(|tip| tip.null) };
-    txn.records.put(&tip_key(key), &Tip { newest: number, null })?;
+    txn.records
+        .put(&tip_key(key), &Tip { newest: tip.map_or(number, |tip| tip.newest.max(number)), null })?;
     bind(txn, inode, Some(&Versioned { key: key.clone(), number, lock }))?;
     Ok(entry.id())
 }

@@ -9,6 +9,7 @@ mod amendments;
 mod changes;
 mod dates;
 mod history;
+mod import;
 #[cfg(test)]
 mod lock_tests;
 mod locks;
@@ -44,6 +45,7 @@ fn run(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &VersionsUpdate) -> Ruled
         VersionsUpdate::Put(put) => return changes::put(txn, caller, put),
         VersionsUpdate::Delete(delete) => return changes::delete(txn, caller, delete),
         VersionsUpdate::WriteOff(lost) => return changes::write_off(txn, caller, lost),
+        VersionsUpdate::Import(asked) => return import::import(txn, caller, asked),
         VersionsUpdate::Seal(update) => return sealing::update(txn, caller, update).map(Outcome::Seal),
         VersionsUpdate::Amend(amendment) => amendments::amend(txn, caller, amendment)?,
         VersionsUpdate::Lock { key, version, change, now } => {

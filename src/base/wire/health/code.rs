@@ -238,6 +238,12 @@ codes! {
     LinkLossy = "link-lossy", Note;
     /// No dump of the metadata is recent.
     DumpOverdue = "dump-overdue", Note;
+    /// No directory has a backup or a mirror.
+    NoBackup = "no-backup", Note;
+    /// A target has had no complete backup for 36 hours, or none at all.
+    BackupLate = "backup-late", Note;
+    /// The cluster has never had a trash, and has no schedule of snapshots.
+    NoUndo = "no-undo", Note;
     /// Old blocks of rewritten files are retained for dumps.
     BlocksRetained = "blocks-retained", Note;
     /// Compaction cannot free the dead bytes that overwrites leave on the data servers.

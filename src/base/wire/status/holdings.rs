@@ -28,8 +28,11 @@ pub struct Holdings {
     pub snapshot_count: u64,
     /// For how many seconds the most overdue scheduled snapshot has been due.
     pub schedule_late: u64,
-    /// The inode of each directory with a backup, and the time of its newest sent or received snapshot.
+    /// The inode of each directory with a backup, and the oldest of its times in `backup_targets`.
     pub backups: Vec<(u64, i64)>,
+    /// The inode of a directory, the tag of a target, and the time of the last complete backup there, or 0.
+    /// The tag is empty for streams that are received, or sent by hand.
+    pub backup_targets: Vec<(u64, String, i64)>,
     /// The ends of mirrors, with their names.
     pub mirrors: Vec<MirrorStatus>,
     /// The buckets whose noncurrent versions are largest, at most 1,000.

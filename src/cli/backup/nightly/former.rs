@@ -3,10 +3,11 @@
 //! Holds: only nights that the dump knew count. Later ones have data that the restore has lost, and stay. A
 //! mark on the source directory keeps that boundary after the source has removed its snapshots.
 
-use super::night::{BackupFault, tag_of, time_of};
+use super::night::{BackupFault, time_of};
 use crate::cli::{Failure, Global, status};
 use crate::client::Client;
 use crate::client::backup::Origin;
+use crate::types::backup_targets::tag_of;
 use crate::types::{InodeId, Timestamp, codec};
 use crate::wire::PageTopic;
 use crate::wire::message::MetaRequest;

@@ -13,17 +13,19 @@ use std::time::Duration;
 use futures::future::join;
 
 use super::former::Former;
-use super::night::{self, BackupFault, TargetSurvey, tag_of};
+use super::night::{self, BackupFault, TargetSurvey};
 use super::remote::Remote;
 use super::retention::Keep;
 use super::serve::RemoteRequest;
 use super::streams::Streams;
+use super::turns;
 use crate::cli::backup::common::{doubt, showing};
 use crate::cli::connect::connect;
 use crate::cli::{Global, text};
-use crate::client::backup::{Origin, Progress, Resumption};
+use crate::client::backup::{Lacks, Origin, Progress, Resumption};
 use crate::client::{Client, ClientOptions};
 use crate::runtime;
+use crate::types::backup_targets::tag_of;
 use crate::types::snapshots::{Snapshot, Which};
 use crate::types::{InodeId, Lock, LockKind, LockOwner, LockRange};
 
@@ -145,7 +147,7 @@ impl<'a> BackupJob<'a> {
     }
 
     fn original(&self, copy: &Origin) -> Option<&Snapshot> {
-        self.ours.iter().rfind(|one| [one.id, Origin::from(*one).incomplete().id].contains(&copy.id))
+        self.ours.iter().rfind(|one| copy.has_shelves_of(one).is_some())
     }
 
     fn own_nights(&self) -> impl DoubleEndedIterator<Item = &Snapshot> {
@@ -187,6 +189,9 @@ impl<'a> BackupJob<'a> {
     }
 
     async fn save_once(&mut self) -> Result<Saved, BackupFault> {
+        if let BackupTarget::Streams(streams) = &self.target {
+            Box::pin(turns::remember(self.client, self.dir, self.tag, &streams.given)).await?;
+        }
         if let Some(night) = self.pending() {
             text::complain(&match Box::pin(self.deliver(&night)).await {
                 Ok(Saved { copy, progress, .. }) => {
@@ -237,7 +242,8 @@ impl<'a> BackupJob<'a> {
             Box::pin(self.mark_if_restored()).await?;
         }
         self.survey().await?;
-        let complete = self.nights().into_iter().rfind(|one| !one.is_incomplete()).map(|one| one.id);
+        let complete = self.nights().into_iter().rfind(|one| !one.is_incomplete());
+        let complete = complete.and_then(|copy| self.original(copy)).map(|one| one.id);
         let arrived = self.common().map_or(0, |(base, _)| base.number);
         for old in &self.ours {
             let is_own = tag_of(&old.name) == Some(self.tag) || self.former.has_tag_of(&old.name);
@@ -291,9 +297,9 @@ impl<'a> BackupJob<'a> {
             _ => Default::default(),
         };
         let all_attributes = self.lacks_attributes(copy).await?;
-        let prepare = async |resume: &Resumption| {
-            self.client.send_readable(night, base, &gaps, all_attributes, resume).await
-        };
+        let lacks = Lacks { gaps, attributes: all_attributes, shelves: self.lacks_shelves() };
+        let prepare =
+            async |resume: &Resumption| self.client.send_readable(night, base, &lacks, resume).await;
         let copy = match &self.target {
             BackupTarget::Streams(streams) => streams.store(prepare, progress).await?,
             BackupTarget::Remote(remote) => {
@@ -316,7 +322,12 @@ impl<'a> BackupJob<'a> {
 
     /// The common night, if the target has less of it than the source. A restored source lacks the same.
     fn lacking(&self) -> Option<&Origin> {
-        self.common().filter(|(base, copy)| base.id != copy.id).map(|(_, copy)| copy)
+        self.common().filter(|(base, copy)| copy.is_incomplete() && base.id != copy.id).map(|(_, copy)| copy)
+    }
+
+    /// True if the common night has gone to the target without the histories of buckets.
+    fn lacks_shelves(&self) -> bool {
+        self.common().is_some_and(|(base, copy)| copy.has_shelves_of(base) == Some(false))
     }
 
     async fn gaps(&self) -> Result<Vec<InodeId>, BackupFault> {
@@ -366,9 +377,9 @@ impl<'a> BackupJob<'a> {
                 BackupTarget::Remote(remote) => remote.inspect(&copy.name).await,
             }
         };
-        let gaps = self.gaps().await?;
+        let lacks = Lacks { gaps: self.gaps().await?, attributes: false, shelves: self.lacks_shelves() };
         let bar = crate::cli::progress::things(None, "files read");
-        let ours = self.client.inventory(night, &gaps, || bar.inc(1));
+        let ours = self.client.inventory(night, &lacks, || bar.inc(1));
         let (ours, theirs) = join(Box::pin(ours), Box::pin(theirs)).await;
         let (theirs, flaws) = theirs?;
         let newer = self.theirs.nights.iter().rev().take_while(|one| one.origin.id != copy.id);

@@ -16,6 +16,7 @@ mod retention;
 pub(in crate::cli) mod serve;
 mod ssh;
 mod streams;
+mod turns;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -32,7 +33,7 @@ pub(super) use self::remote::Remote;
 pub(super) use self::remote_flags::RemoteFlags;
 use self::retention::Keep;
 use self::streams::Streams;
-use super::common::{INCOMPLETE, outcome, summary, warn_of_versions};
+use super::common::{INCOMPLETE, outcome, summary, warn_of_lost_versions};
 use crate::cli::connect::{RateLimit, connect};
 use crate::cli::interrupt::unless_interrupted;
 use crate::cli::{Failure, Global, local_paths, text};
@@ -61,7 +62,7 @@ From a local disk, give all streams with the highest first number:
 --unpack needs no cluster. `pohmelfs restore` is only for metadata dumps.
 
 After an interruption, the same command continues. Without a --keep flag, all backups stay.
-Exit code 3 means that the backup lacks files that could not be read, or owners that could not be kept.")]
+Exit code 3 means that the backup lacks files that could not be read, owners, or versions of S3 objects.")]
 pub(in crate::cli) struct BackupArgs {
     /// The directory in this cluster
     dir: PathBuf,
@@ -127,7 +128,6 @@ async fn with_target(global: &Global, client: &Client, args: &BackupArgs) -> Res
     let mut job = BackupJob::new(client, dir, args.target(global).await?);
     let work = Box::pin(async {
         job.begin(global).await?;
-        warn_of_versions(client, dir, &args.dir).await?;
         if let Some(mount_points) = mount_points {
             mount_points.remember(client, dir).await?;
         }
@@ -166,10 +166,11 @@ async fn save(job: &mut BackupJob<'_>, args: &BackupArgs) -> Result<ExitCode, Fa
     let unpruned =
         |fault: BackupFault| Failure::new(format!("saved {name}, but cannot prune: {}", fault.message));
     pruned.extend(Box::pin(job.prune(&args.keep)).await.map_err(unpruned)?);
+    let lacks_versions = warn_of_lost_versions(&saved.progress);
+    let is_complete = !saved.copy.is_incomplete() && !saved.lacks_attributes && !lacks_versions;
     let json = args.json.then(|| {
         json!({
-            "snapshot": name, "base": saved.base, "complete": !saved.copy.is_incomplete() && !saved.lacks_attributes,
-            "missing": missing, "pruned": pruned,
+            "snapshot": name, "base": saved.base, "complete": is_complete, "missing": missing, "pruned": pruned,
         })
     });
     let kind = saved.base.as_ref().map_or("in full".into(), |base| format!("since {base}"));
@@ -177,12 +178,11 @@ async fn save(job: &mut BackupJob<'_>, args: &BackupArgs) -> Result<ExitCode, Fa
     if !args.json {
         lines.extend(pruned.iter().map(|name| format!("pruned {name}\n")));
     }
-    let mut code = outcome(&saved.copy);
+    let code = outcome(&saved.copy);
     if saved.lacks_attributes {
         text::complain(&format!("{name} lacks owners or attributes: receive as root on the target"));
-        code = INCOMPLETE.into();
     }
-    text::end(text::print(&lines), code)
+    text::end(text::print(&lines), if is_complete { code } else { INCOMPLETE.into() })
 }
 
 async fn compare(job: &BackupJob<'_>, args: &BackupArgs) -> Result<ExitCode, Failure> {

@@ -11,32 +11,20 @@ use crate::cli::Failure;
 use crate::client::ClientError;
 use crate::client::backup::Origin;
 use crate::meta::calendar;
+use crate::types::backup_targets::NIGHT_PREFIX;
 use crate::types::{InodeId, Timestamp};
 
-const NAME_START: &str = "backup-%Y-%m-%d-%H%M%S-";
+const NAME_TIME: &str = "%Y-%m-%d-%H%M%S-";
 
 /// The name of a night. The tag stands for one pair of source and target.
 pub(super) fn name(at: Timestamp, tag: u32) -> String {
-    format!("{}{tag:08x}", calendar::utc(at).strftime(NAME_START))
-}
-
-/// The time that a name begins with, and the rest of the name.
-fn split(name: &str) -> Option<(jiff::Timestamp, &str)> {
-    let (fields, len) = BrokenDownTime::parse_prefix(NAME_START, name).ok()?;
-    let time = Offset::UTC.to_timestamp(fields.to_datetime().ok()?).ok()?;
-    Some((time, name.get(len..)?))
-}
-
-/// `None` if this command has not chosen the name.
-pub(super) fn tag_of(name: &str) -> Option<u32> {
-    let (_, rest) = split(name)?;
-    let tag = rest.strip_suffix("-incomplete").unwrap_or(rest);
-    if tag.len() == 8 { u32::from_str_radix(tag, 16).ok() } else { None }
+    format!("{NIGHT_PREFIX}{}{tag:08x}", calendar::utc(at).strftime(NAME_TIME))
 }
 
 /// The time in a name, which is from the clock of the command.
 pub(super) fn time_of(name: &str) -> Option<Timestamp> {
-    let (time, _) = split(name)?;
+    let (fields, _) = BrokenDownTime::parse_prefix(NAME_TIME, name.strip_prefix(NIGHT_PREFIX)?).ok()?;
+    let time = Offset::UTC.to_timestamp(fields.to_datetime().ok()?).ok()?;
     time.as_nanosecond().try_into().ok().map(Timestamp)
 }
 

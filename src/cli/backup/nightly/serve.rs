@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
 use super::frames::{self, PIPE_LEN};
-use super::night::{BackupFault, Night, TargetSurvey, is_full, tag_of};
+use super::night::{BackupFault, Night, TargetSurvey, is_full};
 use super::ssh::wanted_dir;
 use crate::cli::backup::common::warn_of_left_out;
 use crate::cli::connect::connect;
@@ -22,6 +22,7 @@ use crate::cli::{Failure, Global, text};
 use crate::client::backup::mirror::MirrorRequest;
 use crate::client::backup::{IfChanged, Input, Inventory, Nightly, Origin, Progress};
 use crate::client::{Client, ClientError, ClientOptions};
+use crate::types::backup_targets::tag_of;
 use crate::types::snapshots::{Snapshot, Which};
 use crate::types::{InodeId, ROOT_INODE};
 

@@ -15,19 +15,22 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
 
-use super::night::{BackupFault, Night, TargetSurvey, is_full, tag_of};
+use super::night::{BackupFault, Night, TargetSurvey, is_full};
 use crate::cli::backup::stream_file::{StreamFile, is_locked, remove_if_there, sync_dir};
 use crate::cli::text;
 use crate::client::ClientError;
 use crate::client::backup::{self, Inventory, Origin, Progress, Resumption, Sending};
 use crate::runtime;
 use crate::types::InodeId;
+use crate::types::backup_targets::tag_of;
 
 /// The file that makes a directory a target.
 const ID_FILE: &str = "target-id";
 
 pub(super) struct Streams {
     dir: PathBuf,
+    /// The path as it was given. A symlink in it may lead to several disks in turn.
+    pub(super) given: PathBuf,
     /// Random, so that disks that take turns at one path have a base each.
     id: String,
     _lock: Option<File>,
@@ -76,7 +79,18 @@ impl Streams {
             sync_dir(dir)?;
         }
         let (whole, flaws, last) = Default::default();
-        Ok(Self { dir: dir.canonicalize()?, id, _lock: lock, is_unguarded, full_every, whole, flaws, last })
+        let given = PathBuf::from_iter(std::path::absolute(dir)?.components());
+        Ok(Self {
+            dir: dir.canonicalize()?,
+            given,
+            id,
+            _lock: lock,
+            is_unguarded,
+            full_every,
+            whole,
+            flaws,
+            last,
+        })
     }
 
     pub(super) async fn survey(&mut self) -> Result<TargetSurvey, BackupFault> {
