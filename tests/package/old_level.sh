@@ -8,6 +8,8 @@ waits_for_the_level() { # PACKAGE NEXT_PACKAGE
     boot 7
     on host7 "dpkg -i $1"'; tar -C /var/lib/pohmelfs -xf level-7.tar.xz meta-1 data-1
         chown -R pohmelfs: /var/lib/pohmelfs; pohmelfs init --hosts 127.0.0.1 --no-keys --start'
+    # The other data servers of that cluster are away, so it could not spare this one.
+    on host7 'sed -i "/^\[data\]/,\$d" /etc/pohmelfs/pohmelfs.toml; systemctl restart pohmelfs'
     await says host7 'pohmelfs status' 'level 7'
     before=$(on host7 "$pid")
 
