@@ -50,7 +50,7 @@ async fn contents_are_fetched_once_and_no_cache_shows_wrong_bytes() {
         reads(&cluster).await - before
     };
 
-    let plain = Mount::start(&cluster, "plain", &["-o", "pagecache"]).await;
+    let plain = Mount::start(&cluster, "plain", &[]).await;
     let cold = requests_to_compare(&plain).await;
     println!("{cold} requests for {SMALL_COUNT} small files");
     assert!(cold < u64::from(SMALL_COUNT) / 2);

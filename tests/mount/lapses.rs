@@ -202,7 +202,7 @@ async fn a_lost_lock_fences_cached_pages_too() {
     let cluster = cluster().await;
     let b = Mount::start(&cluster, "b", &[]).await;
     let mut readable = Vec::new();
-    for option in ["nodirect_io", "pagecache"] {
+    for option in ["nodirect_io", "rw"] {
         let a = Mount::start(&cluster, option, &["-o", option]).await;
         fs::create_dir(a.path(option)).unwrap();
         let [mut holder, mut rival] = [&a, &b].map(|mount| Shell::in_dir(&mount.path(option)));
@@ -277,9 +277,9 @@ async fn fenced_changes_vanish_before_the_next_lock() {
     let b = Mount::start(&cluster, "b", &[]).await;
     let mut mounts = Vec::new();
     for (way, options) in [
-        ("unlock", "nowriteback,pagecache"),
+        ("unlock", "nowriteback"),
         ("close", "writeback"),
-        ("early-unlock", "writeback,pagecache"),
+        ("early-unlock", "writeback"),
         ("early-lock", "nowriteback"),
         ("lock", "writeback,nodirect_io"),
     ] {

@@ -76,8 +76,11 @@ impl MountFs {
         }
         let (attr, ttl) = self.current_attr(inode).await?;
         if attr.kind == FileKind::File {
-            let seeks = handle.is_some() && self.shared.page_cache.can_probe().await;
-            self.shared.mappings.before_stat(&attr, seeks).await?;
+            if handle.is_some() && self.shared.page_cache.can_probe().await {
+                self.shared.mappings.before_seek(&attr).await?;
+            } else {
+                self.shared.mappings.before_stat(&attr).await?;
+            }
         }
         Ok(self.stat_answer(thread, &attr, ttl).await)
     }

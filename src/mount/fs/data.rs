@@ -73,7 +73,7 @@ impl MountFs {
         for _ in 0..REREADS_MAX {
             let read_len: u64 = parts.iter().map(|part| part.len() as u64).sum();
             if read_len == u64::from(len)
-                || self.shared.mappings.may_end_at(&open, piece.offset + read_len).await
+                || self.shared.mappings.sizes.may_end_at(&open, piece.offset + read_len).await
             {
                 break;
             }

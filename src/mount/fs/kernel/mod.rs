@@ -16,6 +16,7 @@ mod answers;
 mod attr_requests;
 mod busy_dirs;
 mod by_handle;
+mod cached_sizes;
 mod create_race;
 mod evicted_names;
 mod long_names;

@@ -3,6 +3,7 @@
 //! ```text
 //! an opener can store through a mapping ── a claim: one machine has a page at a time
 //! otherwise ────────────────────────────── its lease: any number of machines have pages
+//! a busy writer keeps the lease away ───── a claim, for a moment
 //! ```
 //!
 //! Mappings, `sendfile` and asynchronous reads send no request while the kernel has pages and a size. So the
@@ -36,8 +37,10 @@ use crate::types::{InodeId, RangeClaim};
 const PERIOD: Duration = Duration::from_millis(50);
 /// The same for a file without pages. Each look makes a writer on another machine publish.
 const SLOW_PERIOD: Duration = Duration::from_millis(500);
-/// The pauses of a fill that is refused its lease because an update is on its way.
+/// The pauses of a fill that gets no cover.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(64));
+/// How often a fill tries the lease, which a busy writer takes away at once. A claim gets its turn.
+const LEASE_TRIES: usize = 3;
 /// Maximum number of files that are looked at side by side.
 const LOOKS_MAX: usize = 64;
 /// Maximum number of reads ahead that wait for a claim. The kernel has only 64 or more places for them and
@@ -126,13 +129,16 @@ impl PageCovers {
         let reads_ahead = is_read && range.end - range.start > rustix::param::page_size() as u64;
         self.follow(file.inode(), kernel);
         let mut pause = PAUSE.min;
+        let mut lease_tries = 0..LEASE_TRIES;
         loop {
             let epoch = match fills.turn(&range, is_read).await {
                 Turn::Open(epoch) => epoch,
                 Turn::Passes => return Ok(()),
                 Turn::Refused => return Err(Errno::IO),
             };
-            let (covered, is_leased) = if fills.has_storers() || file.page_claim().is_some() {
+            let needs_claim =
+                fills.has_storers() || file.page_claim().is_some() || lease_tries.next().is_none();
+            let (covered, is_leased) = if needs_claim {
                 let must_wait = reads_ahead && file.page_claim().is_none();
                 let _place =
                     must_wait.then(|| self.waiting.try_acquire()).transpose().map_err(|_| Errno::IO)?;
@@ -144,8 +150,8 @@ impl PageCovers {
                 (claimed, false)
             } else {
                 let is_leased = self.client.lease_firmly(file.inode()).await;
-                self.mappings.begin_lease(file, kernel).await;
-                let may_get_lease = !is_leased && self.client.has_lease(None) && pause < PAUSE.max;
+                self.mappings.sizes.begin_lease(file, kernel).await;
+                let may_get_lease = !is_leased && self.client.has_lease(None);
                 ((!may_get_lease).then_some((Cover::Lease, RangeClaim::WHOLE)), is_leased)
             };
             let Some((cover, scope)) = covered else {
@@ -180,12 +186,13 @@ impl PageCovers {
         match file.claim_pages(if by_ranges { range } else { RangeClaim::WHOLE }, is_needed).await {
             Ok(grant) => {
                 let PageGrant { number, range, attr } = grant?;
-                self.mappings.begin_claim(file, kernel, &attr).await;
+                self.mappings.sizes.begin_claim(file, kernel, &attr).await;
                 Some((Cover::Claim(number), range))
             }
             Err(error) => {
                 logs::debug!(inode = file.inode().0, %error, "cannot claim the pages of a file");
-                Some((Cover::Mixed, RangeClaim::WHOLE))
+                let cover = if kernel.fills.has_storers() { Cover::Mixed } else { Cover::Lease };
+                Some((cover, RangeClaim::WHOLE))
             }
         }
     }
@@ -259,7 +266,7 @@ impl PageCovers {
             }
             if cover.is_none_or(|cover| cover == Cover::Claim(claim)) {
                 kernel.follow_claim(file);
-                self.mappings.follow_growth(file, kernel).await;
+                self.mappings.sizes.follow_growth(file, kernel).await;
                 return false;
             }
         }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::KernelCache;
-use super::mapped::Mappings;
+use super::mapped::{Mappings, Way};
 use crate::fs::Common;
 use crate::fs::caller::{self, Descriptor, LOOK_MAX, SystemCall};
 use crate::fs::convert::errno;
@@ -328,7 +328,7 @@ impl PinnedReads {
         if !bytes.is_empty() {
             let caller = Caller { uid: open.cred.uid, gid: open.cred.gid, ..Caller::default() };
             self.mappings
-                .write(&open, Write { caller, handle, offset, data: bytes, flags: 0 }, false)
+                .write(&open, Write { caller, handle, offset, data: bytes, flags: 0 }, Way::Direct)
                 .await?;
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::attr_requests::AttrRequests;
 use super::by_handle::FileServers;
 use super::long_names::{LongNames, Subject};
-use super::mapped::Mappings;
+use super::mapped::{Mappings, Way};
 use super::moved_dirs::MovedDirs;
 use super::name_gate::NameGate;
 use super::owner_cache::OwnerCache;
@@ -265,7 +265,7 @@ impl Workarounds {
         let written = if open.is_cached {
             self.write_cached(&open, write).await
         } else {
-            self.mappings.write(&open, write, false).await
+            self.mappings.write(&open, write, Way::Direct).await
         };
         begun.ended(written.as_ref().err().copied());
         written
@@ -281,7 +281,7 @@ impl Workarounds {
         self.covers.cover(open, write.range(), false).await?;
         open.kernel.fills.filled();
         self.note_filled(open, None, write.range());
-        self.mappings.write(open, write, true).await
+        self.mappings.write(open, write, Way::Cached).await
     }
 
     /// Stores pages that the kernel writes back.
@@ -291,7 +291,7 @@ impl Workarounds {
         self.pinned_reads.written_back(open.file.inode());
         // The kernel may have cleared the page behind its size, which a write raises only when it returns.
         let end = write.range().end.next_multiple_of(rustix::param::page_size() as u64);
-        open.kernel.mapped_writes.note_read(0, write.range().end..end);
+        open.kernel.mapped_writes.note_cleared(write.range().end..end);
         let _storing = open.kernel.mapped_writes.storing.lock().await;
         let index = |at: u64| usize::try_from(at - write.offset).expect("within the request");
         let mut answer = Ok(Answer::Written(len));

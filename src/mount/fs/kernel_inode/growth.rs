@@ -45,6 +45,11 @@ impl Growth {
         self.0.lock().take_if(|write| write.thread == thread && write.wakeup.is_some());
     }
 
+    /// True if the latest write has yet to be answered, and then raises a smaller size to `size`.
+    pub(in crate::fs) fn ends_at(&self, size: u64) -> bool {
+        self.0.lock().is_some_and(|write| write.end == size && write.wakeup.is_none())
+    }
+
     /// Waits until the kernel knows of the write that gave the file this size.
     pub(in crate::fs) async fn reaches(&self, size: u64) {
         let latest = || *self.0.lock();

@@ -92,6 +92,11 @@ impl MappedWrites {
         reads.push(read);
     }
 
+    /// Notes that the kernel may have cleared `range`. Like a read, that may undo a write through the cache.
+    pub(in crate::fs) fn note_cleared(&self, range: Range<u64>) {
+        self.note_read(0, range);
+    }
+
     /// Notes that the pages are gone which were read before `began`.
     pub(in crate::fs) fn forget_reads(&self, began: Instant) {
         self.reads.lock().retain(|read| read.at >= began);
