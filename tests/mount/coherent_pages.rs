@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
 use pohmelfs_kit::mounts::{Mount, possible};
@@ -24,6 +24,7 @@ async fn the_kernel_keeps_pages_and_shows_each_change_of_another_machine() {
     open_descriptors_follow_each_change(&a, &b);
     calls_that_pass_no_gate_reach_the_new_end(&a, &b).await;
     an_old_page_brings_the_new_size(&a, &b);
+    a_reader_gets_its_turn_beside_a_busy_writer(&a, &b);
     stores_are_seen_without_a_sync_and_undo_no_write(&a, &b);
     a_counter_in_a_mapping_is_exact(&a, &b);
     machines_that_use_different_pages_take_no_turns(&cluster, &a, &b);
@@ -110,6 +111,35 @@ fn an_old_page_brings_the_new_size(a: &Mount, b: &Mount) {
         writer.write_all_at(&end.to_ne_bytes(), 0).unwrap();
         assert_eq!([0, page * PAGE].map(|at| mapping.get(at)), [end; 2]);
     }
+}
+
+/// The writer takes each lease away at once, and stops only when the reader has seen enough.
+fn a_reader_gets_its_turn_beside_a_busy_writer(a: &Mount, b: &Mount) {
+    const WRITES_MAX: u64 = 50_000;
+    write_old(&b.path("busy"), &[0; PAGE]);
+    let reader = File::open(a.path("busy")).unwrap();
+    let writer = File::options().write(true).open(b.path("busy")).unwrap();
+    let written = AtomicU64::new(0);
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for count in (1..=WRITES_MAX).take_while(|_| !is_done.load(Ordering::SeqCst)) {
+                writer.write_all_at(&count.to_ne_bytes(), 0).unwrap();
+                written.store(count, Ordering::SeqCst);
+            }
+        });
+        let mut seen = 0;
+        for _ in 0..10 {
+            while written.load(Ordering::SeqCst) <= seen && seen < WRITES_MAX {
+                std::thread::yield_now();
+            }
+            let returned = written.load(Ordering::SeqCst);
+            seen = u64::from_ne_bytes(sent(&reader, 0)[..8].try_into().unwrap());
+            assert!(seen >= returned, "{seen} after {returned}");
+        }
+        is_done.store(true, Ordering::SeqCst);
+        assert!(seen < WRITES_MAX, "the reader has waited for the writer's end");
+    });
 }
 
 fn stores_are_seen_without_a_sync_and_undo_no_write(a: &Mount, b: &Mount) {

@@ -12,7 +12,7 @@ fn random_calls_and_mappings_agree_with_the_history() {
     let mut model = crate::python();
     model.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mount"));
     model.args(["-B", "-u", "-m", "page_model"]).arg(program_path()).arg(pohmelfs_kit::seed().to_string());
-    // These calls may lag behind a busy writer (`kernel-limits.md`), the more so on a busy machine.
-    model.args(["1000000", "--seconds=7", "--calm=1", "--without=load,sendfile,splice,lseek"]);
+    // These calls lag if a drop of pages takes too long (`kernel-limits.md`), as it may on a busy machine.
+    model.args(["1000000", "--seconds=7", "--calm=1", "--without=load,sendfile,splice"]);
     assert!(model.status().unwrap().success());
 }
