@@ -65,6 +65,7 @@ async fn metrics_show_the_state_of_the_cluster_and_cover_the_alerts_and_the_dash
         metric::KEY_EXPIRY,
         metric::QUOTA_FILL,
         metric::BACKUP_TIME,
+        metric::BACKUP_TARGET_TIME,
         metric::MIRROR_LAG,
         metric::MIRROR_LAG_LIMIT,
         metric::MIRROR_TROUBLE,
