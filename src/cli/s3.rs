@@ -61,7 +61,7 @@ pub(super) struct S3Args {
     #[arg(long, value_name = "SIZE", value_parser = memory, hide_short_help = true)]
     memory: Option<usize>,
     /// Has no effect: the ACL `private` is always honoured
-    #[arg(long = "private-acl", value_name = "WHO", value_parser = ["directory", "owner"], hide = true)]
+    #[arg(long = "private-acl", value_name = "WHO", value_parser = ["directory", "owner"])]
     _private_acl: Option<String>,
     /// Let the owners of the buckets in this directory, such as /, open them to anonymous reading
     #[arg(long, value_name = "DIR", value_parser = directory)]

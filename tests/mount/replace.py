@@ -253,7 +253,7 @@ def crash() -> None:
 
 
 def assert_never_bare(directories: str, is_back: Callable[[], bool]) -> None:
-    """Programs once wrote into the local directory while the dead mount was gone and the new one not there."""
+    """No program can write into the local directory between the dead mount and the new one."""
     deadline = time.monotonic() + 60
     while not is_back():
         assert time.monotonic() < deadline

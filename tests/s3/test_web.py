@@ -172,7 +172,9 @@ class Reading(Web):
         acl = self.s3.get_bucket_acl(Bucket=self.bucket)
         signed = [grant for grant in acl["Grants"] if "AllUsers" not in grant["Grantee"].get("URI", "")]
         signed.append({"Grantee": {"Type": "Group", "URI": EVERYBODY}, "Permission": "READ"})
-        self.s3.put_bucket_acl(Bucket=self.bucket, AccessControlPolicy={"Owner": acl["Owner"], "Grants": signed})
+        self.s3.put_bucket_acl(
+            Bucket=self.bucket, AccessControlPolicy={"Owner": acl["Owner"], "Grants": signed}
+        )
         self.s3.delete_bucket_lifecycle(Bucket=self.bucket)
         self.s3.put_object_acl(**self.at("pub/c"), ACL="private")
         run("snapshot", "rollback", f"/{self.bucket}@open")

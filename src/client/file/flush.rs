@@ -201,6 +201,10 @@ impl File {
                 waiting => return waiting,
             }
         }
+        // Another flush may have taken that answer, and dropped the writes.
+        if flush.has_begun && state.is_freed {
+            return Err(FsError::Stale.into());
+        }
         self.0.overlay.lock().obstacle = None;
         if state.is_published() {
             self.published(state);

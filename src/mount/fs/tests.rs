@@ -67,7 +67,13 @@ async fn open(fs: &MountFs, inode: InodeId, flags: u32) -> u64 {
 }
 
 async fn overwrite(fs: &MountFs, handle: u64, data: impl Into<bytes::Bytes>) -> Result<Answer, Errno> {
-    fs.shared.writer.write(root(), handle, 0, data.into(), READ_WRITE, false).await
+    let data = data.into();
+    let end = data.len() as u64;
+    let written = fs.shared.writer.write(root(), handle, 0, data, READ_WRITE, false).await?;
+    // No kernel takes a notification here, so its size must need none.
+    let kernel = &fs.shared.files.get(handle).unwrap().kernel;
+    kernel.attrs_forced(kernel.sizes.bound().max(end));
+    Ok(written)
 }
 
 /// A call about record locks of the kernel's `owner` on the bytes from `start` to `end`.

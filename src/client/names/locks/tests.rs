@@ -233,6 +233,7 @@ async fn without_a_lock_no_bytes_are_lost_with_the_session() {
     two.unlock(Unlock { inode, owner: BOB, range: mine.range }).await.unwrap();
     assert!(!two.has_locked(inode, BOB));
     let file = two.share(inode).await.unwrap();
+    file.saw(&two.getattr(inode).await.unwrap());
     file.write_at(0, "new".into()).await.unwrap();
     fake.expire_sessions();
     file.flush().await.unwrap();
