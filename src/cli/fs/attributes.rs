@@ -55,17 +55,7 @@ pub struct FileAttributes {
 impl From<&Attr> for FileAttributes {
     fn from(attr: &Attr) -> Self {
         let Attr { kind, mode, uid, gid, atime, mtime, .. } = *attr;
-        Self {
-            kind,
-            mode,
-            uid,
-            gid,
-            atime,
-            mtime,
-            xattrs: Vec::new(),
-            mode_without_foreign_list: None,
-            replaced: None,
-        }
+        Self::basic(kind, mode, uid, gid, atime, mtime)
     }
 }
 
@@ -86,6 +76,13 @@ impl From<&Metadata> for FileAttributes {
         let mode = local.mode() & MODE_BITS;
         let uid = local.uid();
         let gid = local.gid();
+        Self::basic(kind, mode, uid, gid, atime, mtime)
+    }
+}
+
+impl FileAttributes {
+    /// What `stat` tells.
+    fn basic(kind: FileKind, mode: u32, uid: u32, gid: u32, atime: Timestamp, mtime: Timestamp) -> Self {
         Self {
             kind,
             mode,
@@ -98,9 +95,7 @@ impl From<&Metadata> for FileAttributes {
             replaced: None,
         }
     }
-}
 
-impl FileAttributes {
     pub(super) fn of_open(file: &File, metadata: &Metadata) -> io::Result<Self> {
         Self::from(metadata).with_local(|to| flistxattr(file, to), |name, to| fgetxattr(file, name, to))
     }
